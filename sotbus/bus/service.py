@@ -63,7 +63,7 @@ if TYPE_CHECKING:
     from sotbus.folder.mailbox.reader import Snapshot
     from sotbus.folder.mailbox.results import StoredResult
     from sotbus.machine.threads import Worker
-    from sotbus.wire.results import Receipt
+    from sotbus.wire.results import ReceiptReport
 
     Handler = Callable[[Message], Awaitable[str | None]]
 
@@ -547,7 +547,7 @@ class Service:
         if not request.id:
             return False
         with suppress(SotbusError):
-            receipt: Receipt = await self._submit(MessageRequest(request.id))
+            receipt: ReceiptReport = await self._submit(MessageRequest(request.id))
             return receipt.state == ReceiptState.REPLIED
         return False
 

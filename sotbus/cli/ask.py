@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     from sotbus.cli.parser import Parser
     from sotbus.client.session.client import Client
-    from sotbus.wire.results import Receipt, SendResult
+    from sotbus.wire.results import ReceiptReport, SendResult
 
 
 NOTE_LINE_BYTES = 200
@@ -45,7 +45,7 @@ NOTE_LINE_BYTES = 200
 class Unanswered(Refused):
     """The end of a wait without a reply. ``state`` is that of the question's receipt."""
 
-    def __init__(self, text: str, code: str, receipt: Receipt | None) -> None:
+    def __init__(self, text: str, code: str, receipt: ReceiptReport | None) -> None:
         super().__init__(text, code)
         self.exit_status = EX_TRY_AGAIN
         self.state = receipt.state if receipt else "unknown"

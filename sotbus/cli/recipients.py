@@ -115,6 +115,5 @@ def _remarks(item: Listed, held: list[Listed]) -> str:
 
 def _describe_kind(item: Listed) -> str:
     """Name the kind of a recipient, unless it is a session or a plain handle."""
-    return {PERSON: "a person", RecipientKind.SERVICE: "service", RecipientKind.SUBAGENT: "subagent"}.get(
-        recipient_kind(item), ""
-    )
+    nouns = {PERSON: "a person", RecipientKind.SERVICE: "service", RecipientKind.SUBAGENT: "subagent"}
+    return nouns.get(recipient_kind(item), "")

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from sotbus.client.node import NodeClient
-    from sotbus.wire.results import Receipt
+    from sotbus.wire.results import ReceiptReport
     from sotbus.wire.sending import SendRequest, SendResult
 
     Wait = Callable[[Awaited, float], Awaitable[WaitResult]]
@@ -77,7 +77,7 @@ class SentQuestion:
             on_receipt=self._tell_of_pause,
         )
 
-    def _tell_of_pause(self, receipt: Receipt) -> None:
+    def _tell_of_pause(self, receipt: ReceiptReport) -> None:
         if is_paused(receipt) and not self._knows_of_pause:
             self._knows_of_pause = True
             name = self._request.to or self.sent.to.address

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from sotbus.client.node import NodeClient
     from sotbus.client.waiting import Awaited
     from sotbus.wire.fields import R, Request
-    from sotbus.wire.results import Receipt
+    from sotbus.wire.results import ReceiptReport
 
 
 InThread = Callable[[Callable[[], Any]], Awaitable[Any]]
@@ -167,7 +167,7 @@ class ReplyWaits:
         answer: WaitResult = await self._in_thread(partial(conclude, self._node, awaited, receipt, is_early=is_early))
         return answer
 
-    async def _withdraw(self, awaited: Awaited) -> Receipt | None:
+    async def _withdraw(self, awaited: Awaited) -> ReceiptReport | None:
         with trio.move_on_after(RESPONSE_WAIT_S, shield=True), suppress(SotbusError):
             return await self._ask(awaited.receipt(withdraw=True), RESPONSE_WAIT_S)
         return None

@@ -8,7 +8,7 @@ from sotbus.wire import message
 from sotbus.wire.receipts import ReceiptState
 
 if TYPE_CHECKING:
-    from sotbus.wire.results import Receipt
+    from sotbus.wire.results import ReceiptReport
 
 NOT_RUN = "error: the request ended before the service began it, and will not run"
 
@@ -25,26 +25,26 @@ STILL_HELD = "Its box is unreachable, so the question is held. A service will no
 UNASKED = "If it is a service, it may have begun the request, or may until its box learns that the wait has ended."
 
 
-def has_turn_ended(receipt: Receipt | None) -> bool:
+def has_turn_ended(receipt: ReceiptReport | None) -> bool:
     """Check whether a question's receipt says that its recipient has finished without replying."""
     if receipt is None or receipt.state == ReceiptState.REPLIED:
         return False
     return any(fact.state == ReceiptState.TURN_ENDED for fact in receipt.facts)
 
 
-def is_paused(receipt: Receipt | None) -> bool:
+def is_paused(receipt: ReceiptReport | None) -> bool:
     """Check whether a question's receipt says that it is for a paused service, which has not begun it."""
     return receipt is not None and any(fact.state == ReceiptState.SERVICE_PAUSED for fact in receipt.facts)
 
 
-def is_fate_unknown(receipt: Receipt | None) -> bool:
+def is_fate_unknown(receipt: ReceiptReport | None) -> bool:
     """Check whether a service may still begin a withdrawn question, since its box may not have learnt of that."""
     if receipt is None or receipt.state == ReceiptState.UNKNOWN:
         return True
     return receipt.state == ReceiptState.HELD and receipt.facts[0].reason == ReceiptState.MAY_HAVE_BEGUN
 
 
-def describe_fate(receipt: Receipt | None) -> str:
+def describe_fate(receipt: ReceiptReport | None) -> str:
     """Say what became of a withdrawn question. Return ``""`` if it still stands, as one to an agent does.
 
     :param receipt: the result of the withdrawal, or None if that has failed.
@@ -58,7 +58,7 @@ def describe_fate(receipt: Receipt | None) -> str:
     return STILL_HELD if receipt.facts[0].reason == ReceiptState.WILL_NOT_RUN else ""
 
 
-def build_not_run_reply(receipt: Receipt) -> str:
+def build_not_run_reply(receipt: ReceiptReport) -> str:
     """Build the error reply, as a stored line, for a question that has ended while its asker still waits."""
     fields = {"re": receipt.id, "error": True}
     return message.encode(receipt.address, "", "daemon", NOT_RUN, message.stamp(), more=fields)[:-1].decode()

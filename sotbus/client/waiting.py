@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from sotbus.client.node import NodeClient
     from sotbus.wire.fields import R, Request
-    from sotbus.wire.results import Fact, Receipt, SendResult
+    from sotbus.wire.results import Fact, ReceiptReport, SendResult
 
 T = TypeVar("T")
 
@@ -68,7 +68,7 @@ class Awaited:
         is_asker: bool = True,
         expires_s: float = 0,
         is_renewable: bool = False,
-        on_receipt: Callable[[Receipt], object] = lambda _: None,
+        on_receipt: Callable[[ReceiptReport], object] = lambda _: None,
     ) -> None:
         self.on_receipt = on_receipt
         self.id = message_id
@@ -100,7 +100,7 @@ class WaitResult(NamedTuple):
     """
 
     line: str | None
-    receipt: Receipt | None = None
+    receipt: ReceiptReport | None = None
     will_not_run: bool = False
 
     @property
@@ -153,7 +153,7 @@ async def until_state(
     awaited: Awaited,
     state: ReceiptState,
     wait_s: float,
-) -> Receipt | None:
+) -> ReceiptReport | None:
     """Wait until a message reaches ``state`` and return its receipt, or None after ``wait_s``. Survives node restarts.
 
     The receipt of a request that will not run is returned too, and to its asker that of a question whose recipient has
@@ -173,7 +173,7 @@ async def until_state(
                 if error.code == MUTUAL_ASK:
                     raise
         try:
-            receipt: Receipt = await call(awaited.receipt(), RESPONSE_WAIT_S)
+            receipt: ReceiptReport = await call(awaited.receipt(), RESPONSE_WAIT_S)
         except SotbusError as error:
             if not is_temporary(error):
                 raise
@@ -197,7 +197,7 @@ def _describe_return(message_id: str, fact: Fact) -> Refused:
     return Refused(text, RETURNED, outcome_unknown=fact.reason == ReturnReason.OUTCOME_UNKNOWN)
 
 
-def wait_for(node: NodeClient, awaited: Awaited, state: ReceiptState, wait_s: float) -> Receipt | None:
+def wait_for(node: NodeClient, awaited: Awaited, state: ReceiptState, wait_s: float) -> ReceiptReport | None:
     """Run :func:`until_state` with blocking calls, so that a command need not import an event loop."""
 
     async def call(request: Request[R], timeout_s: float) -> R:
@@ -238,7 +238,7 @@ def reply_to(node: NodeClient, awaited: Awaited, wait_s: float) -> WaitResult:
         return conclude(node, awaited, receipt or withdraw(node, awaited), is_early=is_early)
 
 
-def withdraw(node: NodeClient, awaited: Awaited) -> Receipt | None:
+def withdraw(node: NodeClient, awaited: Awaited) -> ReceiptReport | None:
     """Withdraw a question, and return its receipt; or None if the node cannot be asked."""
     try:
         return node.call(awaited.receipt(withdraw=True))
@@ -246,7 +246,7 @@ def withdraw(node: NodeClient, awaited: Awaited) -> Receipt | None:
         return None
 
 
-def conclude(node: NodeClient, awaited: Awaited, receipt: Receipt | None, *, is_early: bool) -> WaitResult:
+def conclude(node: NodeClient, awaited: Awaited, receipt: ReceiptReport | None, *, is_early: bool) -> WaitResult:
     """Turn a question's last receipt into the end of its wait. This blocks. *Errors*: NeedsNode, Refused.
 
     :param is_early: the asker would have waited longer.
@@ -263,7 +263,7 @@ def conclude(node: NodeClient, awaited: Awaited, receipt: Receipt | None, *, is_
     return WaitResult(None, receipt)
 
 
-def first_reply(node: NodeClient, receipt: Receipt, sender: str | None = None) -> str:
+def first_reply(node: NodeClient, receipt: ReceiptReport, sender: str | None = None) -> str:
     """Fetch the first reply to a message whose receipt shows that it was answered.
 
     Return the reply as a stored line of JSON, or ``""`` if it has been pruned. *Errors*: NeedsNode, Refused.

@@ -16,7 +16,7 @@ from sotbus.config.pool import cards_folder, members
 from sotbus.errors import SotbusError
 from sotbus.machine.threads import run_in_thread
 from sotbus.plugin.defaults import shared_files
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -54,7 +54,7 @@ class PoolFollower:
         """Follow the pool until this host has left it, and then wait until cancelled."""
         seen, misses = None, 0
         while self._setup.in_pool and misses < MISSES:
-            with Step("login pool", SotbusError, OSError):
+            with TaskStep("login pool", SotbusError, OSError):
                 try:
                     now = await run_in_thread(self._look, self._thread)
                     misses = 0 if now else misses + 1

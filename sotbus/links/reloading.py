@@ -14,7 +14,7 @@ from sotbus.config.roaming import marked_names
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.machine.files import is_there
 from sotbus.machine.threads import run_in_thread
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -63,7 +63,7 @@ class Reloading:
             self._wanted = trio.Event()
             self._log.reopen()
             await self._notifier.tell(self._notifier.reloading)
-            with Step("peers file", every_s=math.inf), suppress(SotbusError):  # it is logged
+            with TaskStep("peers file", every_s=math.inf), suppress(SotbusError):  # it is logged
                 await self._reload(needs_file=True)
             await self._notifier.tell(self._notifier.ready)
 

@@ -33,7 +33,7 @@ from sotbus.wire.resolve.errors import Unavailable
 from sotbus.wire.resolve.local import ANY_BOX
 from sotbus.wire.resolve.nodes import may_select
 from sotbus.wire.response import NOT_HERE
-from sotbus.wire.results import Fact, Receipt
+from sotbus.wire.results import Fact, ReceiptReport
 from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
@@ -374,7 +374,7 @@ class Remote:
 
     async def ask_receipt(
         self, crossing: Crossing, deadline: float, *, with_recipient: bool = False, withdraw: bool = False
-    ) -> Receipt:
+    ) -> ReceiptReport:
         """Ask the node that a message went to for its receipt, and return that unchecked.
 
         If that peer cannot confirm that the message was filed, the entry ``unknown`` has a ``reason``.
@@ -392,7 +392,7 @@ class Remote:
 
     async def receipt(
         self, crossing: Crossing, deadline: float, *, with_recipient: bool = False, withdraw: bool = False
-    ) -> Receipt:
+    ) -> ReceiptReport:
         """Build the delivery receipt of a message that was sent to another node.
 
         It combines that node's report with the acknowledgement and replies that this node has received.
@@ -428,12 +428,12 @@ class Remote:
             for fact in facts
             if fact.state != ReceiptState.REPLIED and (takes_ack or fact.state != ReceiptState.ACKED)
         ] + here
-        receipt = Receipt(id=crossing.message_id, state=message_state(facts), address=address, facts=facts)
+        receipt = ReceiptReport(id=crossing.message_id, state=message_state(facts), address=address, facts=facts)
         if recipient is not None:
             receipt["recipient"] = recipient
         return receipt
 
-    def _held_receipt(self, crossing: Crossing) -> Receipt | None:
+    def _held_receipt(self, crossing: Crossing) -> ReceiptReport | None:
         """Build the receipt of a message that is held or was returned, or return None for any other. This blocks."""
         state = self._receipts.held.state(crossing.link_id)
         if isinstance(state, HeldRecord):
@@ -448,7 +448,7 @@ class Remote:
         else:
             return None
         facts = [fact, *self._receipts.responses(crossing.indexed(), fresh=True)]  # an unanswered attempt may be filed
-        return Receipt(id=crossing.message_id, state=message_state(facts), address=crossing.address, facts=facts)
+        return ReceiptReport(id=crossing.message_id, state=message_state(facts), address=crossing.address, facts=facts)
 
     def _has_lapsed(self, crossing: Crossing) -> bool:
         """Check whether the time has ended in which a service may begin a held message. This blocks."""

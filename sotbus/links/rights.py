@@ -179,9 +179,8 @@ def may_respond(
     is_offered = crossing.peer == ANY_BOX and peer.role == Role.LINKED
     if is_offered or (crossing.kind == RecipientKind.HANDLE and may_share_folder(peer, filer)):
         crossing = crossing._replace(peer=peer.name, node=peer.name)
-    is_selector = (
-        crossing.kind == RecipientKind.REMOTE and crossing.node != crossing.peer
-    )  # the forwarding node has not said which node it chose
+    # the forwarding node has not said which node it chose
+    is_selector = crossing.kind == RecipientKind.REMOTE and crossing.node != crossing.peer
     is_node = may_select(crossing.node, sender.node) if is_selector else crossing.node == sender.node
     if peer.all_boxes and not peer.default_route:  # the selector was a full name
         is_node &= speaks

@@ -52,7 +52,7 @@ from sotbus.state.standstill import Standstill
 from sotbus.state.store.cleaners import mark_state
 from sotbus.state.store.database import make_folder
 from sotbus.state.store.store import Store
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 from sotbus.supervision.stalls.lost_work import note_loss
 from sotbus.wire.results import NodeStatus
 
@@ -454,7 +454,7 @@ class Node:
     async def _forget_old_ids(self) -> None:
         while True:
             await trio.sleep(EXPIRE_S)
-            with Step("old records", SotbusError, every_s=EXPIRE_S):
+            with TaskStep("old records", SotbusError, every_s=EXPIRE_S):
                 try:
                     await run_in_thread(self.store.expire, self._store_limiter)
                     await run_in_thread(self.parts.upkeep.expire, self._store_limiter)

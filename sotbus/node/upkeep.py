@@ -16,7 +16,7 @@ from sotbus.machine.threads import run_in_thread
 from sotbus.machine.ticks import tick
 from sotbus.machine.times import DAY_S
 from sotbus.state.store.store import KEPT_S
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 from sotbus.wire.kinds import RecipientKind
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ class Upkeep:
         thread = trio.CapacityLimiter(1)  # not shared, since the comm folder may hang
         while True:
             await tick(LOOK_S)
-            with Step("sessions", SotbusError):  # a full disk, say: hooks report it, and the next pass retries
+            with TaskStep("sessions", SotbusError):  # a full disk, say: hooks report it, and the next pass retries
                 await run_in_thread(self.read_sessions, thread)
 
     def read_sessions(self) -> None:
@@ -64,10 +64,10 @@ class Upkeep:
         """
         thread = trio.CapacityLimiter(1)
         while True:
-            with Step("subagents' mail", SotbusError):
+            with TaskStep("subagents' mail", SotbusError):
                 await run_in_thread(self._state.hand_over.retry, thread)
             await run_in_thread(self._state.sessions.instances.park_dead, thread)
-            with Step("probes", SotbusError):  # the next pass retries
+            with TaskStep("probes", SotbusError):  # the next pass retries
                 await run_in_thread(self._state.probes.remove, thread)
             await trio.sleep(SAVED_EVERY_S)
             await run_in_thread(self._state.sessions.instances.save_calls, thread)
@@ -76,7 +76,7 @@ class Upkeep:
         """Periodically remove the programs that have ended, until cancelled."""
         thread = trio.CapacityLimiter(1)  # not shared, since the comm folder may hang
         while True:
-            with Step("ended programs", SotbusError, OSError):  # the next pass retries
+            with TaskStep("ended programs", SotbusError, OSError):  # the next pass retries
                 await run_in_thread(self._state.ended_programs.remove, thread)
             await tick(SAVED_EVERY_S)
 

@@ -1,7 +1,8 @@
 """The failures of the node's background tasks, and the guard that keeps one bad item from ending a task.
 
-A task is restarted when it raises. Inside it, each pass of a loop or each job, message or session is a :class:`Step`.
-Both kinds of failure are recorded here, and :mod:`sotbus.supervision.stalls.tasks` reports those that last.
+A task is restarted when it raises. Inside it, each pass of a loop or each job, message or session is a
+:class:`TaskStep`. Both kinds of failure are recorded here, and :mod:`sotbus.supervision.stalls.tasks` reports those
+that last.
 """
 
 from __future__ import annotations
@@ -81,7 +82,8 @@ class TaskFailures:
             _current.reset(token)
 
     def failed(self, task: str, item: str, error: Exception, every_s: float = 0.0) -> None:
-        """Record a failure of an item, or of the whole task if ``item`` is empty. See :class:`Step` for ``every_s``."""
+        """Record a failure of an item, or of the whole task if ``item`` is empty. See :class:`TaskStep` for
+        ``every_s``."""
         now = self._now()
         cause = next(causes(error))
         with self._mutex:
@@ -115,7 +117,7 @@ class TaskFailures:
             self._series = {key: work for key, work in self._series.items() if work.is_bug}
 
 
-class Step:
+class TaskStep:
     """A context manager for a piece of a task's work, which the caller tries again if it fails.
 
     An ``expected`` error is recorded and suppressed. Any other SotbusError is left to the caller. All other exceptions

@@ -20,7 +20,7 @@ from sotbus.machine.threads import run_in_thread
 from sotbus.machine.ticks import next_tick, tick
 from sotbus.machine.times import local_minute
 from sotbus.state.standstill import JUMP_S
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 from sotbus.supervision.notices import OwnWords
 from sotbus.wire.activity import Activity
 from sotbus.wire.message import stamp
@@ -96,7 +96,7 @@ class FailedTurns:
             if is_sweep := trio.current_time() >= sweep_at:
                 sweep_at = next_tick(SWEEP_S)
             sessions, gone = self._select(is_sweep=is_sweep)
-            with Step("sessions", SotbusError):  # a full disk, say; the next pass tries again
+            with TaskStep("sessions", SotbusError):  # a full disk, say; the next pass tries again
                 if sessions or gone:
                     check = partial(self._check_all, sessions, gone, await self._agents())
                     for session in await run_in_thread(check, thread):
@@ -132,13 +132,13 @@ class FailedTurns:
     ) -> list[RegisteredSession]:
         """Update the runs, and return the sessions whose run has changed. This blocks."""
         for key in gone:
-            with Step(f"session {key}", SotbusError):
+            with TaskStep(f"session {key}", SotbusError):
                 self._end(key)
         changed = []
         for session in sessions:
             key, record = wake_key(session), self._find_record(session)
             before = self._attempts.runs.get(key)
-            with Step(f"session {key}", SotbusError):
+            with TaskStep(f"session {key}", SotbusError):
                 self._check(key, session, agents)
                 self._checked[key] = record
             if self._attempts.runs.get(key) != before:

@@ -32,7 +32,7 @@ from sotbus.plugin.defaults import shared_files
 from sotbus.protocols import Filing
 from sotbus.state.messages.passed import make_token
 from sotbus.state.sessions.successors import is_same_conversation
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 from sotbus.state.values import FILE_S, Dispatch
 from sotbus.supervision.expect.answers import make_awaited_check
 from sotbus.supervision.notices import LATE_S
@@ -177,7 +177,7 @@ class Forwarder:
         wait_s = LOOK_S
         while (heir := self._successors.heir(name)) is not None:
             has_passed = False
-            with Step(f"mail of {name}"), suppress(SotbusError):
+            with TaskStep(f"mail of {name}"), suppress(SotbusError):
                 if not (batch := await run_in_thread(partial(self._take, name, heir), self._threads)):
                     break
                 has_passed = await self._pass_batch(name, batch, heir)
@@ -192,7 +192,7 @@ class Forwarder:
         is_complete = True
         for token, stored in batch:
             if self._successors.heir(name) == heir:
-                with Step(f"message {token} of {name}") as step:
+                with TaskStep(f"message {token} of {name}") as step:
                     await self._pass(name, token, stored, *heir)
                 if step.has_crashed:
                     is_complete = False

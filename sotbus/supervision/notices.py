@@ -27,7 +27,7 @@ from sotbus.machine.threads import run_in_thread
 from sotbus.machine.ticks import next_tick
 from sotbus.state.messages.lines import new_ulid
 from sotbus.state.sessions.directory import parse_instance
-from sotbus.state.tasks import CRASH_RETRY_S, Step
+from sotbus.state.tasks import CRASH_RETRY_S, TaskStep
 from sotbus.state.values import FEDERATED_S, Outgoing, Sender
 from sotbus.wire import quotations
 from sotbus.wire.address import Name
@@ -343,7 +343,7 @@ class Notices:
         passed_over = 0
         while found := await run_in_thread(partial(oldest, passed_over), self._threads):
             notice, may_succeed = found[0], self._may_succeed
-            with Step(f"notice {notice.id}") as step:
+            with TaskStep(f"notice {notice.id}") as step:
                 state, why = await self._attempt(pipeline, notice)
             if step.has_crashed:
                 if time.time() - notice.at <= GIVE_UP_S:
@@ -410,7 +410,7 @@ class Notices:
             ):
                 where = "state = ? AND target = ? AND recipient = ? ORDER BY id"
                 for notice in self._select(where, state, target, recipient):
-                    with Step(f"notice {notice.id}") as step:
+                    with TaskStep(f"notice {notice.id}") as step:
                         self._redirect(self._check_read([notice])[0], current)
                     if step.has_crashed:
                         self._followed_at = None

@@ -258,7 +258,7 @@ class ResolveRequest(Request[results.Resolved], op="resolve"):
         return not self.to.startswith("@")
 
 
-class MessageRequest(Request[results.Receipt], op="message"):
+class MessageRequest(Request[results.ReceiptReport], op="message"):
     """A request for the delivery state of a message that the caller sent or received.
 
     :param sender: see :class:`FirstReplyRequest`.

@@ -103,7 +103,7 @@ class PeerAck(Request[results.Acknowledged], op="ack", for_agents=False):
     asker: str = ""
 
 
-class PeerMessage(Request[results.Receipt], op="message", for_agents=False):
+class PeerMessage(Request[results.ReceiptReport], op="message", for_agents=False):
     """A request to another node for a message's delivery state, on behalf of its sender.
 
     ``sotbus["id"]`` is the message's ID. With ``recipient``, the receipt also says what the recipient is doing, if the

@@ -24,11 +24,8 @@ from sotbus.wire.session_operations import Row as Row
 from sotbus.wire.session_operations import WaitEnd as WaitEnd
 from sotbus.wire.session_operations import Woken as Woken
 
-HELD, RETURNED = "held", "returned"
-"""The states of a message that waits on its sender's node for another node, and of one that has stopped waiting.
-
-``HELD`` is also the outcome of a send. ``RETURNED`` is also the kind of a notice, and an error code.
-"""
+RETURNED = "returned"
+"""The error code for a message that was held and then returned."""
 
 
 class HeldSummary(Result):
@@ -455,7 +452,7 @@ class RecipientState(Result):
     status: SessionStatus | None = None
 
 
-class Receipt(Result):
+class ReceiptReport(Result):
     id: str
     state: ReceiptState
     address: str

@@ -154,7 +154,7 @@ _OWN_DETAILS = {
 }  # fmt: skip
 """Replacements of ``_DETAILS``, by result class, for the fields that have another meaning in a message."""
 
-_UNPUBLISHED = {(results.Receipt, "recipient"), (results.Recipients, "topic"), (CopyResult, "retry_to")}
+_UNPUBLISHED = {(results.ReceiptReport, "recipient"), (results.Recipients, "topic"), (CopyResult, "retry_to")}
 """Fields that the clients of MCP and HTTP never receive."""
 
 
@@ -297,7 +297,7 @@ OPERATIONS: dict[str, PublishedOperation] = {
             operations.MessageRequest.op,
             {"id": ID},
             ("id",),
-            json_schema(results.Receipt),
+            json_schema(results.ReceiptReport),
             ("not_recipient", "not_found", "op_denied"),
             changes=False,
         ),

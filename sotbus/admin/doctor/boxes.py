@@ -191,9 +191,8 @@ def _reached(contact: BoxContact, asker: str) -> BoxVerdict:
             if contact.role != Role.HUB:
                 remedy += f"; if it is often switched off, {roaming_remedy([node], asker)}"
             verdict.add(BoxStatus.FAULT, f"it is down: {contact.detail or 'no link'}", contact.hint or remedy)
-    elif (
-        contact.outcome == ContactOutcome.WITHHELD and contact.granted is not None
-    ):  # otherwise its rights get a finding
+    elif contact.outcome == ContactOutcome.WITHHELD and contact.granted is not None:
+        # otherwise its rights get a finding
         remedy = _trust(node, asker, [*contact.granted, Right.LIST])
         verdict.add(BoxStatus.WARNING, f"it does not report: {contact.detail}", remedy)
     if contact.clash:

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from sotbus.client.node import NodeClient
     from sotbus.client.session.client import Client
     from sotbus.client.session.mail import Mailboxes
-    from sotbus.wire.results import Listed, Receipt
+    from sotbus.wire.results import Listed, ReceiptReport
     from sotbus.wire.surface import PublishedOperation
 
 ASK_S = 45
@@ -188,7 +188,7 @@ def _topics(call: ToolCall) -> dict[str, Any]:
     return {"topics": topics}
 
 
-def unanswered(sent: dict[str, Any], no_way_back: str, receipt: Receipt | None) -> dict[str, Any]:
+def unanswered(sent: dict[str, Any], no_way_back: str, receipt: ReceiptReport | None) -> dict[str, Any]:
     """Build the result of the ``ask`` tool if no reply came.
 
     :param no_way_back: see :func:`no_reply_note`.

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from sotbus.state.messages.receipts import Receipts
     from sotbus.state.values import Dispatch, Outgoing
     from sotbus.wire.address import Target
-    from sotbus.wire.results import Receipt
+    from sotbus.wire.results import ReceiptReport
 
 Status = TypeVar("Status", LinkStatus, PeerStatus)
 
@@ -303,7 +303,7 @@ class HeldMail:
             async with queue.lock:
                 pass
 
-    async def withdraw(self, crossing: Crossing, deadline: float) -> Receipt:
+    async def withdraw(self, crossing: Crossing, deadline: float) -> ReceiptReport:
         """Try once to withdraw a question that is held or was sent to another node, and return its receipt.
 
         *Errors*: StoreError.

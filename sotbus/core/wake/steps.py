@@ -10,7 +10,7 @@ from sotbus.core.wake.recording import Completed, Failed, PromptTyped, Unfinishe
 from sotbus.core.wake.wakers import describe
 from sotbus.errors import PluginError, SotbusError
 from sotbus.protocols import WakeOutcome
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 
 if TYPE_CHECKING:
     from sotbus.core.wake.decision import WakeFacts
@@ -55,7 +55,7 @@ class WakeSteps:
 
     async def wake_guarded(self, session: RegisteredSession, queued: SharedJob[WakeFacts] | None) -> Retry | None:
         """Call :meth:`wake`, but record an error or a crash instead of raising it, so that other sessions go on."""
-        with Step(f"session {session.instance}"):
+        with TaskStep(f"session {session.instance}"):
             try:
                 return await self.wake(session, queued)
             except (SotbusError, OSError) as error:

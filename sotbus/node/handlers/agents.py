@@ -250,7 +250,7 @@ class AgentService:
                 row.pop("was", None)
         return page
 
-    async def message(self, request: ops.MessageRequest, caller: Caller, bound_s: float) -> results.Receipt:
+    async def message(self, request: ops.MessageRequest, caller: Caller, bound_s: float) -> results.ReceiptReport:
         """Return a message's receipt: its state (such as filed or acknowledged) and the facts that show that state."""
         sender = await self._asker(caller, request.sender, bound_s, request.child)
         if request.sender is None:

@@ -18,7 +18,7 @@ from sotbus.state.messages.crossings import Crossing
 from sotbus.state.messages.fates import is_withdrawn
 from sotbus.state.messages.messages import unknown
 from sotbus.state.store.store import IntentState
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 from sotbus.state.values import FEDERATED_S, in_thread
 from sotbus.wire import results
 from sotbus.wire.receipts import ReceiptState
@@ -67,7 +67,7 @@ class AskedQuestions:
 
     async def receipt(
         self, sender: Sender, message_id: str, deadline: float, *, withdraw: bool = False
-    ) -> results.Receipt:
+    ) -> results.ReceiptReport:
         """Return the receipt of a message that ``sender`` has sent or received. *Errors*: SotbusError.
 
         :param withdraw: first end the time in which a service may begin it. If that fails, the node goes on trying.
@@ -88,7 +88,7 @@ class AskedQuestions:
 
     async def _fetch_receipt(
         self, sender: Sender, message_id: str, deadline: float, *, withdraw: bool
-    ) -> results.Receipt:
+    ) -> results.ReceiptReport:
         found = await self._look_up(sender, message_id, deadline, withdraw=withdraw)
         if isinstance(found, Crossing):
             if withdraw:
@@ -101,14 +101,14 @@ class AskedQuestions:
             raise unknown(message_id)
         states = {IntentState.FILED: ReceiptState.FILED, IntentState.NOT_FILED: ReceiptState.NOT_FILED}
         state = states.get(await self._pipeline.repeats.state(sent), ReceiptState.UNKNOWN)
-        return results.Receipt(id=message_id, state=state, address=sent.address, facts=[])
+        return results.ReceiptReport(id=message_id, state=state, address=sent.address, facts=[])
 
     async def _look_up(
         self, sender: Sender, message_id: str, deadline: float, *, withdraw: bool
-    ) -> Crossing | results.Receipt | None:
+    ) -> Crossing | results.ReceiptReport | None:
         """Return the record of a message for another node, or else its receipt if this node has it."""
 
-        def look_up() -> Crossing | results.Receipt | None:
+        def look_up() -> Crossing | results.ReceiptReport | None:
             sent_away = self._messages.sent_away(sender, message_id)
             return sent_away or self._messages.facts(sender, message_id, withdraw=withdraw)
 
@@ -204,7 +204,7 @@ class AskedQuestions:
         began = trio.current_time()
         while self._askers.has(question):
             pause_s = RETRY_S
-            with Step(f"the withdrawal of {question.message_id}"), suppress(SotbusError):
+            with TaskStep(f"the withdrawal of {question.message_id}"), suppress(SotbusError):
                 found = await self._withdraw_here(question)
                 if isinstance(found, Crossing):
                     await self._withdraw_there(question, found)
@@ -217,7 +217,7 @@ class AskedQuestions:
             if self._askers.has(question):
                 await trio.sleep(pause_s)
 
-    async def _withdraw_here(self, question: AskedQuestion) -> Crossing | results.Receipt | None:
+    async def _withdraw_here(self, question: AskedQuestion) -> Crossing | results.ReceiptReport | None:
         """Try once to withdraw a question from this node's mailboxes, and forget it if that succeeds.
 
         Return what :meth:`_look_up` has found, or None if there is nothing left to do. *Errors*: SotbusError.
@@ -227,7 +227,7 @@ class AskedQuestions:
                 return None
             deadline = trio.current_time() + FEDERATED_S
             found = await self._look_up(question.sender, question.message_id, deadline, withdraw=True)
-        if isinstance(found, results.Receipt) and is_withdrawn(found):
+        if isinstance(found, results.ReceiptReport) and is_withdrawn(found):
             self._askers.drop(question)
         return found
 

@@ -254,7 +254,7 @@ class PeerService:
             await self._remote.ack(entry, sender.origin(), request.note, deadline)
         return results.Acknowledged(ids=[given["re"]])
 
-    async def message(self, request: PeerMessage, caller: Caller, bound_s: float) -> results.Receipt:
+    async def message(self, request: PeerMessage, caller: Caller, bound_s: float) -> results.ReceiptReport:
         """Return the receipt (the delivery state) of a message that the requesting node sent here earlier.
 
         Paths of local files are removed from the receipt.
@@ -276,7 +276,7 @@ class PeerService:
                 await self._asks.limit_to_peer(receipt.recipient, peer, bound_s)
             return receipt
 
-        def work() -> results.Receipt | None:
+        def work() -> results.ReceiptReport | None:
             entry = self._messages.find(given["id"])
             is_from_peer = (
                 sender.node == peer.name or peer.may(Right.RELAYED) or (entry is not None and entry.via == peer.name)

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from sotbus.state.messages.index import MessageIndex
     from sotbus.state.values import Indexed
-    from sotbus.wire.results import Receipt
+    from sotbus.wire.results import ReceiptReport
 
 NOT_BEGUN = "the service had not begun it when its time ended"
 
@@ -34,7 +34,7 @@ def describe_failed_withdrawal(why: str) -> Fact:
     )
 
 
-def is_withdrawn(receipt: Receipt) -> bool:
+def is_withdrawn(receipt: ReceiptReport) -> bool:
     """Check whether the result of a withdrawal shows that it need not be repeated."""
     if receipt.state == ReceiptState.HELD:
         return receipt.facts[0].reason == ReceiptState.WILL_NOT_RUN

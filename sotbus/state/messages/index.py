@@ -29,7 +29,7 @@ from sotbus.state.messages.lines import MARK, Unlisted, giving_way, index_lines,
 from sotbus.state.messages.migrations import MIGRATIONS
 from sotbus.state.store.cleaners import mark_database
 from sotbus.state.store.database import StoreError, transaction
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 from sotbus.state.values import Indexed
 from sotbus.wire import message
 from sotbus.wire.id_endings import MIN_ENDING
@@ -204,7 +204,7 @@ class MessageIndex:
         self.refresh(*kinds)
         for kind in kinds or self.clients:
             for postponed in self.backlog.list_kind(kind):
-                with Step(f"mailbox {postponed.stem}"), suppress(SotbusError):
+                with TaskStep(f"mailbox {postponed.stem}"), suppress(SotbusError):
                     self._index_mailbox(kind, postponed.stem, in_background=True)
                     self.backlog.remove(postponed)
             self._record_scan(kind)
@@ -234,7 +234,7 @@ class MessageIndex:
         """
         with self._mutex:
             self._opened()
-        with Step(f"mailbox {key}"), suppress(SotbusError):
+        with TaskStep(f"mailbox {key}"), suppress(SotbusError):
             self._index_mailbox(kind, key, in_background=False)
             return True
         return False

@@ -23,7 +23,7 @@ from sotbus.wire.id_endings import choose_id, has_ending, may_be_ending
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.receipts import ReceiptState
 from sotbus.wire.resolve.errors import NotFound
-from sotbus.wire.results import Fact, MessageData, Receipt, Thread
+from sotbus.wire.results import Fact, MessageData, ReceiptReport, Thread
 from sotbus.wire.stored_message import StoredMessage
 
 if TYPE_CHECKING:
@@ -149,7 +149,7 @@ class MessageQueries:
         self.receipts.ack([entry.message_id for entry in found], note)
         return found
 
-    def facts(self, sender: Sender, message_id: str, *, withdraw: bool = False) -> Receipt | None:
+    def facts(self, sender: Sender, message_id: str, *, withdraw: bool = False) -> ReceiptReport | None:
         """Build a message's delivery receipt, or return None if this node does not have the message.
 
         :param withdraw: see :meth:`Fates.judge`. Only the message's sender can withdraw it.
@@ -168,7 +168,7 @@ class MessageQueries:
                     Fact(state=ReceiptState.FILED, at=recent.ts, by=address),
                     describe_failed_withdrawal("it is not indexed"),
                 ]
-            return Receipt(id=message_id, state=message_state(facts), address=address, facts=facts)
+            return ReceiptReport(id=message_id, state=message_state(facts), address=address, facts=facts)
         if entry is None:
             return self._kept(sender, message_id)
         self._index.refresh(*FOLDERS)  # replies are in no handle's mailbox
@@ -180,11 +180,11 @@ class MessageQueries:
         facts = self.receipts.of(entry)
         facts += self._fates.judge(entry, facts, withdraw=withdraw and sender.has_sent(entry))
         facts += self._fates.explain_wait(entry)
-        return Receipt(
+        return ReceiptReport(
             id=message_id, state=message_state(facts), address=f"{entry.mailbox}@{self.receipts.node}", facts=facts
         )
 
-    def _kept(self, sender: Sender, message_id: str) -> Receipt | None:
+    def _kept(self, sender: Sender, message_id: str) -> ReceiptReport | None:
         """Build the delivery receipt of a reply that is kept in the store because its recipient has no mailbox.
 
         Return None if there is no such reply.
@@ -196,7 +196,7 @@ class MessageQueries:
         if (stored.origin.node, stored.origin.id) != (sender.node, str(sender.recipient)):
             raise Refused(f"you are not the sender or recipient of {bounded(message_id)}", "not_recipient")
         fact = Fact(state=ReceiptState.FILED, at=stored.ts, by=f"kept with {kept[0]}")
-        return Receipt(
+        return ReceiptReport(
             id=message_id, state=ReceiptState.FILED, address=f"{stored.to}@{self.receipts.node}", facts=[fact]
         )
 

@@ -15,7 +15,7 @@ from sotbus.client.session.record import Record
 from sotbus.client.session.status import NEVER, EndingKind, SessionEnding
 from sotbus.machine.processes import ProcessId
 from sotbus.plugin.defaults import harnesses, shared_files
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 
 if TYPE_CHECKING:
     import sqlite3
@@ -152,7 +152,7 @@ class Endings:
             is_complete = True
             for name, run, record in self._stopped(runs):
                 if name not in running:
-                    with Step(f"end of session {name}") as step:
+                    with TaskStep(f"end of session {name}") as step:
                         runs[name] = self._end(name, run, record)
                     if step.has_crashed:
                         is_complete = False

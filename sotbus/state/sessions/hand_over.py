@@ -19,7 +19,7 @@ from sotbus.protocols import Filing
 from sotbus.state.filing import removal
 from sotbus.state.filing.batch import FilingQueue, GroupCommit, WaitingFiling
 from sotbus.state.standstill import elapsed_s
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 from sotbus.wire.address import Subagent, parse
 from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.resolve.directory import Child
@@ -104,7 +104,7 @@ class HandOver:
         errors = []
         for mailbox in sorted(ended | self.waiting):
             try:
-                with Step(f"mail of {mailbox}"):
+                with TaskStep(f"mail of {mailbox}"):
                     self.run(mailbox)
             except SotbusError as error:
                 errors.append(error)

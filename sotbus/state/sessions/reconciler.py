@@ -21,7 +21,7 @@ from sotbus.machine.files import file_version
 from sotbus.machine.processes import ProcessId
 from sotbus.plugin.defaults import harnesses, read_process, shared_files
 from sotbus.state.sessions.directory import parse_instance
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 from sotbus.wire.address import UUID
 from sotbus.wire.label import clean
 from sotbus.wire.resolve.directory import RegisteredSession
@@ -166,7 +166,7 @@ class Reconciler:
         is_complete = True
         for path in paths:
             if file_version(path) != self._applied.get(path):
-                with Step(path) as step:
+                with TaskStep(path) as step:
                     self._apply_file(path)
                 if step.has_crashed:
                     is_complete = False
@@ -181,7 +181,7 @@ class Reconciler:
             self._joined = {key: handles for key, handles in self._joined.items() if key in self._latest}
             self.version += len(before) - len(self._latest)
             self.mail_version += len(before) - len(self._latest)
-        with Step("subagents' mail", SotbusError):
+        with TaskStep("subagents' mail", SotbusError):
             self._hand_over.retry()
         if self._hand_over.waiting:
             is_complete = False

@@ -13,7 +13,7 @@ from sotbus.errors import SotbusError
 from sotbus.machine.files import file_version
 from sotbus.machine.processes import environ_at_start
 from sotbus.machine.threads import run_in_thread
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -102,5 +102,5 @@ class Renames:
             file.name = harness.given_name(file.path, session.conversation)
         record = self._reconciler.cached(session)
         if record is not None and record.names.is_new(file.name):
-            with Step(f"name of session {session.instance}", OSError):
+            with TaskStep(f"name of session {session.instance}", OSError):
                 self._reconciler.edit(session, lambda edited: edited.names.rename(file.name))

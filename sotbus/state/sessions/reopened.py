@@ -21,7 +21,7 @@ from sotbus.machine import system
 from sotbus.machine.processes import environ_at_start, own_pids
 from sotbus.plugin.defaults import read_process, shared_files
 from sotbus.state.sessions.directory import parse_instance
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -84,7 +84,7 @@ class Reopenings:
             is_settled = abs(now - lock.made_at) >= SETTLE_S
             if is_settled and abs(now - self._tried_at[lock]) >= RETRY_S:
                 self._tried_at[lock] = now
-                with Step(f"reopened conversation {lock.conversation}", SotbusError, OSError):
+                with TaskStep(f"reopened conversation {lock.conversation}", SotbusError, OSError):
                     self._reopen(lock)
 
     def _find_folders(self) -> None:

@@ -38,7 +38,7 @@ from sotbus.machine.ticks import tick
 from sotbus.state.sessions.instances import Instances
 from sotbus.state.store.database import StoreError
 from sotbus.state.store.store import Store, WatchedRow
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 from sotbus.wire import message
 
 if TYPE_CHECKING:
@@ -328,7 +328,7 @@ class Heartbeat:
     async def look(self) -> None:
         """Check once which sessions are alive, and update their ``last_seen`` if that is due."""
         began = self._looks_since = trio.current_time()
-        with Step("registry", SotbusError, OSError):
+        with TaskStep("registry", SotbusError, OSError):
             try:
                 await self._look_and_stamp(began)
             except (SotbusError, OSError) as error:

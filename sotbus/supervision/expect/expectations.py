@@ -29,7 +29,7 @@ from sotbus.state.messages.receipts import message_state
 from sotbus.state.sessions.directory import parse_instance
 from sotbus.state.sessions.names import name_in_commands, name_or_id
 from sotbus.state.status_fields import read_status
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 from sotbus.state.values import FEDERATED_S, in_thread
 from sotbus.supervision.expect import wording
 from sotbus.supervision.expect.answers import Ends, find_ends, has_answer, note_reading
@@ -41,7 +41,7 @@ from sotbus.wire.label import ANONYMOUS as ANON
 from sotbus.wire.message import HELD_FOR, stamp
 from sotbus.wire.notices import NoticeKind
 from sotbus.wire.receipts import ReceiptState
-from sotbus.wire.results import Receipt, RecipientState
+from sotbus.wire.results import ReceiptReport, RecipientState
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -97,7 +97,7 @@ class _Findings(NamedTuple):
     snapshot: RegistrySnapshot
     ends: Ends
     crossing: Crossing | None
-    receipt: Receipt | None
+    receipt: ReceiptReport | None
     filed: Indexed | None
     host: str
     recipient: RecipientState
@@ -279,7 +279,7 @@ class Expectations:
             expected.check_at = min(now + max(wait_s, WARNED_S), expected.due)
         else:
             expected.check_at = min(now + wait_s, expected.due)
-        with Step(f"question {expected.message_id}", SotbusError, every_s=wait_s):  # the next check tries again
+        with TaskStep(f"question {expected.message_id}", SotbusError, every_s=wait_s):  # the next check tries again
             if expected.message_id in self._table.open or expected.message_id in self._table.warned:
                 await self._check(expected, now)
             if was_clock_set:
@@ -411,7 +411,7 @@ class Expectations:
             self._tell_asker(expected, receipt, reason, needs_person=needs_person)
         return True
 
-    def _reading_facts(self, expected: Expectation, receipt: Receipt | None, filed: Indexed | None) -> list[Fact]:
+    def _reading_facts(self, expected: Expectation, receipt: ReceiptReport | None, filed: Indexed | None) -> list[Fact]:
         """Return the facts that show whether a question has been read, unless it is known to have been. This blocks."""
         if expected.read_at:
             return []
@@ -464,7 +464,9 @@ class Expectations:
         self._note_time()  # the machine may have slept while that node was asked
         return expected.contact.must_wait(now, self._held_mail_at, is_direct=is_direct)
 
-    def _tell_asker(self, expected: Expectation, receipt: Receipt | None, reason: str, *, needs_person: bool) -> None:
+    def _tell_asker(
+        self, expected: Expectation, receipt: ReceiptReport | None, reason: str, *, needs_person: bool
+    ) -> None:
         """End an expectation with a notice to its asker. After an early one, the person may be told at the deadline."""
         now = time.time()
         to = expected.asker
@@ -478,7 +480,7 @@ class Expectations:
         text, fields = wording.describe(expected, receipt, reason, now, self._node, needs_person=needs_person)
         self._table.end_unanswered(expected.message_id, to, text, fields, is_early=is_early)
 
-    def _tell_person(self, expected: Expectation, receipt: Receipt | None) -> None:
+    def _tell_person(self, expected: Expectation, receipt: ReceiptReport | None) -> None:
         """Report a question that has had neither an answer nor a report by its deadline."""
         recipient = RecipientState()
         if receipt is not None and receipt.recipient:
@@ -489,14 +491,16 @@ class Expectations:
         text, fields = wording.report(expected, recipient, name, target)
         self._table.end_unanswered(expected.message_id, self._person.address, text, fields)
 
-    def _build_receipt(self, filed: Indexed, recipient: RecipientState) -> Receipt | None:
+    def _build_receipt(self, filed: Indexed, recipient: RecipientState) -> ReceiptReport | None:
         indexed = self._receipts.index.find(filed.message_id, [(filed.kind, filed.mailbox)])
         if indexed is None:
             return None
         # for the replies, and a subagent's moved mail
         self._receipts.index.refresh(RecipientKind.INSTANCE, RecipientKind.SERVICE, RecipientKind.SUBAGENT)
         facts = self._receipts.of(indexed)
-        return Receipt(id=filed.message_id, state=message_state(facts), address="", facts=facts, recipient=recipient)
+        return ReceiptReport(
+            id=filed.message_id, state=message_state(facts), address="", facts=facts, recipient=recipient
+        )
 
     def _mailbox_paths(self, asker: str, snapshot: RegistrySnapshot) -> list[str]:
         """Return the paths of the mailboxes in which an answer may arrive, each once."""

@@ -15,7 +15,7 @@ from sotbus.client.session.status import judge
 from sotbus.errors import SotbusError
 from sotbus.machine.threads import run_in_thread
 from sotbus.machine.ticks import tick
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 from sotbus.wire.activity import Activity
 
 if TYPE_CHECKING:
@@ -85,7 +85,7 @@ class TurnEnds:
                 if not record.questions.shown:
                     continue
                 key = (record.instance, record.process.pid)
-                with Step(f"session {record.instance}", SotbusError, OSError):  # its quiet time begins again
+                with TaskStep(f"session {record.instance}", SotbusError, OSError):  # its quiet time begins again
                     if quiet := await self._look_at(record, quiet_before.get(key)):
                         self._quiet[key] = quiet
 

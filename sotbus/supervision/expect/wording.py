@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from sotbus.supervision.expect.table import Expectation
-    from sotbus.wire.results import Receipt
+    from sotbus.wire.results import ReceiptReport
 
 
 EXCERPT_CHARACTERS = 80
@@ -100,7 +100,13 @@ def excerpt(text: str) -> str:
 
 
 def describe(
-    expected: Expectation, receipt: Receipt | None, reason: str, now_s: float, here: str, *, needs_person: bool = False
+    expected: Expectation,
+    receipt: ReceiptReport | None,
+    reason: str,
+    now_s: float,
+    here: str,
+    *,
+    needs_person: bool = False,
 ) -> tuple[str, dict[str, object]]:
     """Return the text and the fields of a notice.
 

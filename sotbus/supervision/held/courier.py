@@ -32,7 +32,7 @@ from sotbus.state.filing.unread_limit import MailboxFull
 from sotbus.state.messages.fates import is_withdrawn
 from sotbus.state.messages.held_table import NO_ATTEMPT, Attempt
 from sotbus.state.messages.lines import new_ulid
-from sotbus.state.tasks import CRASH_RETRY_S, Step
+from sotbus.state.tasks import CRASH_RETRY_S, TaskStep
 from sotbus.state.values import FEDERATED_S, Dispatch, Outgoing, Sender
 from sotbus.wire import message
 from sotbus.wire.address import Name, parse
@@ -123,7 +123,7 @@ class Courier:
 
         async def serve(queue: HeldQueue) -> None:
             while queue.has_work():
-                with Step(f"mail for {queue.node}") as step:
+                with TaskStep(f"mail for {queue.node}") as step:
                     await self._empty(queue)
                 if step.has_crashed:
                     await trio.sleep(CRASH_RETRY_S)
@@ -144,7 +144,7 @@ class Courier:
         while queue.has_work():
             queue.changed, began, until = trio.Event(), trio.current_time(), 0.0
             try:
-                with Step(f"overdue mail for {queue.node}"):
+                with TaskStep(f"overdue mail for {queue.node}"):
                     await self._return_overdue(queue)
                 await self._send_all(queue, progress)
             except SotbusError as error:
@@ -218,7 +218,7 @@ class Courier:
                 async with queue.lock:
                     if queue.returns != returns:  # it may have been cancelled
                         break
-                    with Step(f"held message {letter.crossing.message_id}"):
+                    with TaskStep(f"held message {letter.crossing.message_id}"):
                         if letter.record.until <= time.time():
                             await self._expire(queue, [letter])
                         elif letter.record.address not in progress.skipped:

@@ -11,7 +11,7 @@ import trio
 from sotbus.machine.threads import run_in_thread
 from sotbus.machine.ticks import next_tick
 from sotbus.state import standstill
-from sotbus.state.tasks import CRASH_RETRY_S, Step
+from sotbus.state.tasks import CRASH_RETRY_S, TaskStep
 from sotbus.supervision.jobs.local import JobRemarks
 
 if TYPE_CHECKING:
@@ -89,7 +89,7 @@ class LateJobs:
     async def _tell(self, job: TrackedJob) -> None:
         """Report a job, after finding out what it does now. It may have ended while the machine slept."""
         try:
-            with Step(f"job {job.id}") as step:
+            with TaskStep(f"job {job.id}") as step:
                 if job.runs_here:
                     progress = await self._local.look_at(job)
                 else:

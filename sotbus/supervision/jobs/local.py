@@ -32,7 +32,7 @@ from sotbus.machine.threads import run_in_thread
 from sotbus.machine.ticks import next_tick
 from sotbus.protocols import JobOutcome, JobStatus
 from sotbus.state.store.database import StoreError
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 from sotbus.supervision.jobs import wording
 from sotbus.wire.message import to_valid_unicode
 from sotbus.wire.resolve.errors import NotFound
@@ -286,7 +286,9 @@ class LocalJobs:
         held = []
         for job in jobs:
             assert job.process is not None
-            with Step(f"job {job.id}", OSError, StoreError):  # a failed check is not an end; the next pass repeats it
+            with TaskStep(
+                f"job {job.id}", OSError, StoreError
+            ):  # a failed check is not an end; the next pass repeats it
                 if job.id in self._held:
                     continue
                 why_over = self._why_over(job.process)
@@ -305,7 +307,7 @@ class LocalJobs:
         """Ask the schedulers for the jobs that a command submitted, then store its end, retrying until that works."""
         answers = None
         while True:
-            with Step(f"end of job {ending.job_id}", StoreError):
+            with TaskStep(f"end of job {ending.job_id}", StoreError):
                 if answers is None:  # kept between attempts, while the disk is full
                     answers = await self._submitted.ask(ending.search)
                 await run_in_thread(partial(self._store_end, ending, answers), self._thread)

@@ -16,7 +16,7 @@ from sotbus.machine.text import bounded, quoted
 from sotbus.machine.threads import run_in_thread
 from sotbus.machine.times import local_stamp
 from sotbus.protocols import THEN, DialError
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 from sotbus.wire.message import stamp
 from sotbus.wire.resolve.errors import NotFound, Unavailable
 
@@ -259,7 +259,7 @@ class ScheduledJobs:
             is_round = is_due or logs_in_anyway or is_refresh_requested
 
             has_called = True  # a crash counts as a call
-            with Step(kind, every_s=watch.interval_s):
+            with TaskStep(kind, every_s=watch.interval_s):
                 has_called = await self._survey(kind, watch, questions, is_round, thread)
             if has_called:
                 next_login_at = trio.current_time() + watch.interval_s
@@ -326,7 +326,7 @@ class ScheduledJobs:
         watch = self._watches[kind]
         self._update(updates, watch)
         for command_id, submitted in answers.items():
-            with Step(f"job {command_id}", every_s=watch.interval_s):
+            with TaskStep(f"job {command_id}", every_s=watch.interval_s):
                 self._table.add_submitted(command_id, kind, submitted)
 
     def _update(self, statuses: Sequence[tuple[int, JobStatus]], watch: Watch) -> None:
@@ -337,7 +337,7 @@ class ScheduledJobs:
             raise
         except Exception:
             for job_id, status in statuses:
-                with Step(f"job {job_id}", every_s=watch.interval_s):
+                with TaskStep(f"job {job_id}", every_s=watch.interval_s):
                     self._table.update([(job_id, status)])
 
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from sotbus.bus.jobs.source import JobKind
 from sotbus.protocols import JobOutcome
 from sotbus.state.sessions.directory import parse_instance
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 from sotbus.supervision.notices import PASSED_ON
 from sotbus.supervision.stalls.links import link_subject, peer_for
 from sotbus.wire.notices import NoticeKind, NoticeState
@@ -110,7 +110,7 @@ class NoticeCopies:
             patience_s = OVERDUE_S if notice.state in (NoticeState.PENDING, NoticeState.UNREAD) else SETTLED_S
             if waited_s < patience_s:
                 continue
-            with Step(f"notice {notice.id}"):
+            with TaskStep(f"notice {notice.id}"):
                 if why_stuck(notice.state, notice.target) and _is_news(notice) and not self._waits_for_person(notice):
                     due.append(notice.id)
         return due

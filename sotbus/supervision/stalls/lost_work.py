@@ -30,7 +30,7 @@ from sotbus.plugin.catalog import DEFAULTS
 from sotbus.plugin.defaults import shared_files
 from sotbus.state.sessions.names import name_or_id
 from sotbus.state.store.database import StoreError, make_folder
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 from sotbus.supervision.notify.digest import AlertKind
 from sotbus.supervision.stalls.stall import Stall
 from sotbus.supervision.stalls.wording import WorkKind, list_counts
@@ -250,7 +250,7 @@ class OpenWork:
         """Update the summary. Return False if that failed, or if it names mail that may be read or sent unnoticed."""
         if self.loss.is_unreported:  # until it is reported, another loss must find the old summary
             return False
-        with Step("summary", SotbusError, OSError):
+        with TaskStep("summary", SotbusError, OSError):
             stored = self._list_stored(held)
             return await run_in_thread(partial(self._write, stored), self._thread)
         return False

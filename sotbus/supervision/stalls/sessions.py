@@ -15,7 +15,7 @@ import trio
 from sotbus.client.session.status import NEVER
 from sotbus.errors import SotbusError
 from sotbus.machine.threads import run_in_thread
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 from sotbus.supervision.stalls.inspector import WatchedSession
 from sotbus.supervision.stalls.stall import Stall, StallFamily
 
@@ -126,7 +126,7 @@ class SessionStalls:
                 continue
             open_work = count_open_work()[name]
             watched.check_at = now + RECHECK_S  # when to try again if this look fails
-            with Step(f"session {name}", SotbusError, OSError):
+            with TaskStep(f"session {name}", SotbusError, OSError):
                 if name in urgent:
                     watched.unread = None  # mail may have expired
                 # Ask before the mailboxes are read, or a notice that is filed in between would be missed.

@@ -16,7 +16,7 @@ from sotbus.errors import SotbusError
 from sotbus.machine.text import counted
 from sotbus.machine.threads import DISK_S, run_in_thread
 from sotbus.machine.ticks import tick
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 from sotbus.supervision.stalls import wording
 from sotbus.supervision.stalls.disk import CALM_S
 from sotbus.supervision.stalls.stall import Stall
@@ -135,7 +135,7 @@ class TaskStalls:
 
     async def _send(self, pipeline: Pipeline) -> None:
         """Send what waits for the person. A box without a notifier reaches them only through the inbox's node."""
-        with Step("notifications"):
+        with TaskStep("notifications"):
             await self._notifications.send_untried()
-        with Step("notices", SotbusError), trio.move_on_after(SEND_EVERY_S):
+        with TaskStep("notices", SotbusError), trio.move_on_after(SEND_EVERY_S):
             await self._notices.send_pending(pipeline, self._table.inbox)

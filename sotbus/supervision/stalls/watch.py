@@ -18,7 +18,7 @@ from sotbus.client.session.status import NEVER, ObstacleKind
 from sotbus.errors import Busy, SotbusError
 from sotbus.machine.threads import run_in_thread
 from sotbus.machine.ticks import tick
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 from sotbus.supervision.stalls import wording
 from sotbus.supervision.stalls.awake import AwakeClock
 from sotbus.supervision.stalls.stall import LISTED_S, StallFamily
@@ -218,7 +218,7 @@ class StallWatch:
         self._report_backlog()
         self._report_due()
         self._dismiss_old()
-        with Step("saving", SotbusError), trio.move_on_after(WAIT_S):  # the next pass tries again
+        with TaskStep("saving", SotbusError), trio.move_on_after(WAIT_S):  # the next pass tries again
             if not self._is_still_saving():
                 await self._save()
 
@@ -258,7 +258,7 @@ class StallWatch:
 
     async def _refresh_findings(self, source: StallSource, urgent: Collection[str]) -> bool:
         """Fetch and keep a source's stalls. Return False if it fails or hangs; its last result then stands."""
-        with Step(type(source).__name__, SotbusError, OSError), trio.move_on_after(WAIT_S):
+        with TaskStep(type(source).__name__, SotbusError, OSError), trio.move_on_after(WAIT_S):
             stalls = await source.find(urgent)
             is_first_answer = self._findings[source] is None
             if is_first_answer:
@@ -418,7 +418,7 @@ class StallWatch:
                 not_reading.add(subject)
         dismissed_at = {subject: row.at for (subject, _family), row in self._reported.items() if row.dismissed}
         copy = partial(self._copies.copy_due, self._clock, covered, stuck_ids=not_reading, dismissed_at=dismissed_at)
-        with Step("copies", SotbusError):
+        with TaskStep("copies", SotbusError):
             copy_count = await run_in_thread(copy, self._thread)
             if copy_count:
                 self._on_notice()

@@ -19,7 +19,7 @@ from support.world import until
 from sotbus.bus.jobs.source import JobKind
 from sotbus.errors import FolderError
 from sotbus.protocols import JobOutcome, JobStatus
-from sotbus.state.tasks import Step
+from sotbus.state.tasks import TaskStep
 from sotbus.supervision.jobs.job import TrackedJob
 from sotbus.wire.activity import Activity
 
@@ -32,7 +32,7 @@ async def work(night, length_s, error=None):
     """Let a loop that catches its own errors make a pass every 30 s. Return the new alerts."""
 
     async def make_pass():
-        with Step("item", FolderError):
+        with TaskStep("item", FolderError):
             if error:
                 raise error
 

@@ -11,7 +11,7 @@ from sotbus.client.kept import ReplyWaits
 from sotbus.client.node import NodeClient
 from sotbus.errors import Busy, NeedsNode, Refused
 from sotbus.wire.operations import MessageRequest, SendRequest
-from sotbus.wire.results import Fact, Receipt, Thread
+from sotbus.wire.results import Fact, ReceiptReport, Thread
 
 REPLY = json.dumps({"from": "b", "to": "a", "msg": "yes", "sotbus": {"id": "r1"}})
 
@@ -32,7 +32,7 @@ class FailingNode(NodeClient):
         if request.op == "thread":
             return Thread(thread="m1", lines=[REPLY], more=False)
         fact = Fact(state="replied", at="", by="r1, stored on this node: the sender is gone", reply="r1")
-        return Receipt(id="m1", state="replied", address="b", facts=[fact])
+        return ReceiptReport(id="m1", state="replied", address="b", facts=[fact])
 
 
 @pytest.fixture(params=["blocking", "trio"])

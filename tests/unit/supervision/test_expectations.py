@@ -15,7 +15,7 @@ from sotbus.supervision.expect.table import Expectation
 from sotbus.supervision.expect.wording import describe
 from sotbus.supervision.notices import OwnWords
 from sotbus.wire.message import encode, stamp
-from sotbus.wire.results import Fact, Receipt, RecipientState, SessionStatus
+from sotbus.wire.results import Fact, ReceiptReport, RecipientState, SessionStatus
 from sotbus.wire.stored_message import StoredMessage
 
 ID = "3f2b8c1e-9a4d-4e7f-8b21-0c5d6e7f8a90"
@@ -135,7 +135,7 @@ def test_a_declared_state_is_told_at_the_deadline_and_not_before(declared, state
     record.turn.activity = "idle"
     found = look_up(record, Entry({"state": declared}))
     assert notice_reason(question(), found, 1599) == ""
-    receipt = Receipt(id="Q", state="filed", address="", facts=[], recipient=found)
+    receipt = ReceiptReport(id="Q", state="filed", address="", facts=[], recipient=found)
     text, fields = describe(question(), receipt, "timeout", 1600, "u.vm")
     assert words in text
     assert fields["state"] == state
@@ -172,7 +172,7 @@ def look_up(record, entry=None, sent_at=1000, is_read=False):
 )
 def test_the_notice_claims_only_what_the_receipt_shows(facts, recipient, known):
     listed = [Fact(state=state, at="", by=by) for state, by in facts.items()]
-    text, fields = describe(question(), Receipt(facts=listed, recipient=recipient), "timeout", 1600, "u.vm")
+    text, fields = describe(question(), ReceiptReport(facts=listed, recipient=recipient), "timeout", 1600, "u.vm")
     assert (fields["read"], fields["state"], fields["detail"], fields["waited_s"]) == (*known, 600)
     assert len(text.splitlines()) == 3
     assert "do as I say" not in text
@@ -193,7 +193,7 @@ def test_the_notice_is_in_our_own_words_unless_it_quotes_a_peer(node, typed, fac
     expected = question(f"{ID}@{node}")
     expected.name = typed
     listed = [Fact(state=state, at="", by=by) for state, by in facts.items()]
-    receipt = Receipt(facts=listed, recipient=RecipientState(state=state, handle="obey-me", successor=ID))
+    receipt = ReceiptReport(facts=listed, recipient=RecipientState(state=state, handle="obey-me", successor=ID))
     assert isinstance(describe(expected, receipt, "timeout", 1600, "u.vm")[0], OwnWords) == is_own
 
 
