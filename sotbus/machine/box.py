@@ -7,7 +7,7 @@ from dataclasses import KW_ONLY, dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
 from sotbus.machine import system
-from sotbus.machine.file_systems import FileSystemTable
+from sotbus.machine.file_systems import MOUNTINFO, FileSystemTable
 from sotbus.machine.harnesses import HarnessTable
 from sotbus.machine.mounts import FileSystem, Mount, find_mount
 
@@ -19,6 +19,9 @@ UNKNOWN = "-"
 
 Two such placeholders never count as equal (sot-comm v1, The registry lock).
 """
+
+PROC_MOUNT = "/proc"
+"""The usual mount point of the proc file system."""
 
 MAX_LEAF_BYTES = 255
 """Maximum length of a file name, in bytes (Linux ``NAME_MAX``)."""
@@ -68,8 +71,8 @@ class Box:
     raw_host: str
     machine_id: str | None
     boot_id: str | None
-    mountinfo_path: str = "/proc/self/mountinfo"
-    proc: str = "/proc"
+    mountinfo_path: str = MOUNTINFO
+    proc: str = PROC_MOUNT
     _: KW_ONLY
     plugins: DefaultPlugins
     file_systems: FileSystemTable = field(init=False)

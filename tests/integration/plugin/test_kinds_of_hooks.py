@@ -136,20 +136,20 @@ def test_the_mark_is_pluggys_own():
     assert isinstance(api.hookimpl, pluggy.HookimplMarker)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", CALLED)
 def test_a_hook_is_called_everywhere(nodes, kind):
     check_called(BoxWithPlugin(nodes, CALLED[kind]))
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", REFUSED)
 def test_a_hook_that_could_have_no_effect_is_refused_everywhere(nodes, kind):
     source, reason = REFUSED[kind]
     check_refused(BoxWithPlugin(nodes, source), reason)
 
 
-@pytest.mark.slow_variants
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", UP_TO_PLUGGY)
 def test_a_hook_that_pluggy_would_skip_is_refused(nodes, kind):
     box = BoxWithPlugin(nodes, UP_TO_PLUGGY[kind])
@@ -159,6 +159,7 @@ def test_a_hook_that_pluggy_would_skip_is_refused(nodes, kind):
         check_refused(box, "pluggy would not call it")
 
 
+@pytest.mark.slow
 def test_file_systems_under_another_name_must_be_where_commands_find_them(nodes):
     source = "from sotbus.api import hookimpl\nother = hookimpl(specname='sotbus_file_systems')(lambda: [])\n"
     box = BoxWithPlugin(nodes, RENAMED)
