@@ -6,7 +6,7 @@ import os
 from dataclasses import KW_ONLY, dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol
 
-from sotbus.machine import system
+from sotbus.machine import PROC, system
 from sotbus.machine.file_systems import MOUNTINFO, FileSystemTable
 from sotbus.machine.harnesses import HarnessTable
 from sotbus.machine.mounts import FileSystem, Mount, find_mount
@@ -19,9 +19,6 @@ UNKNOWN = "-"
 
 Two such placeholders never count as equal (sot-comm v1, The registry lock).
 """
-
-PROC_MOUNT = "/proc"
-"""The usual mount point of the proc file system."""
 
 MAX_LEAF_BYTES = 255
 """Maximum length of a file name, in bytes (Linux ``NAME_MAX``)."""
@@ -72,7 +69,7 @@ class Box:
     machine_id: str | None
     boot_id: str | None
     mountinfo_path: str = MOUNTINFO
-    proc: str = PROC_MOUNT
+    proc: str = PROC
     _: KW_ONLY
     plugins: DefaultPlugins
     file_systems: FileSystemTable = field(init=False)

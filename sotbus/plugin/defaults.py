@@ -11,8 +11,8 @@ from collections.abc import Mapping, Sequence
 
 from sotbus.errors import FolderError
 from sotbus.folder.folder import Folder, SharedFiles
-from sotbus.machine import processes, system
-from sotbus.machine.box import PROC_MOUNT, Box, read_host_names
+from sotbus.machine import PROC, processes, system
+from sotbus.machine.box import Box, read_host_names
 from sotbus.machine.file_systems import MOUNTINFO
 from sotbus.machine.mounts import Mount
 from sotbus.machine.text import quoted
@@ -47,7 +47,7 @@ class DefaultBox(Box):
         machine_id: str | None,
         boot_id: str | None,
         mountinfo_path: str = MOUNTINFO,
-        proc: str = PROC_MOUNT,
+        proc: str = PROC,
     ) -> None:
         super().__init__(declared_host, raw_host, machine_id, boot_id, mountinfo_path, proc, plugins=DEFAULTS)
 
@@ -110,11 +110,11 @@ def harness_name(argv: Sequence[str]) -> str:
     return harnesses.harness_name(argv)
 
 
-def ancestry(pid: int, proc: str = PROC_MOUNT) -> processes.Ancestry:
+def ancestry(pid: int, proc: str = PROC) -> processes.Ancestry:
     """Collect a process's ancestors, from its parent to the root of the process tree or of its job. Never raises."""
     return processes.ancestry(pid, proc, harnesses=harnesses)
 
 
-def read_process(pid: int, proc: str = PROC_MOUNT) -> processes.Process | None:
+def read_process(pid: int, proc: str = PROC) -> processes.Process | None:
     """Read a process's current state. Return None if it has exited. *Errors*: OSError if it cannot be read."""
     return processes.read_process(pid, proc, harnesses=harnesses)
