@@ -257,6 +257,11 @@ def peers_file(config_folder: str, declared_host: str) -> str:
     return f"{config_folder}/{declared_host.replace('/', '_')}.peers.toml"
 
 
+def pool_path(config_folder: str) -> str:
+    """Return the path of the file that describes a login pool; see :mod:`sotbus.config.pool`."""
+    return f"{config_folder}/pool.json"
+
+
 def key_path(configured: str | None, config_folder: str, host: str) -> str:
     """Return the key file's path: ``configured`` if set, or else a file in the config folder.
 

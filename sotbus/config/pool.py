@@ -9,6 +9,7 @@ import os
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from sotbus.config.loader import pool_path
 from sotbus.errors import ConfigError
 from sotbus.folder.folder import SharedFiles, refresh_folder
 from sotbus.machine.text import decode_text
@@ -86,10 +87,6 @@ def matches(patterns: str, host: str) -> bool:
     from fnmatch import fnmatchcase
 
     return any(fnmatchcase(host.lower(), pattern) for pattern in patterns.lower().split(","))
-
-
-def pool_path(config_folder: str) -> str:
-    return f"{config_folder}/pool.json"
 
 
 def cards_folder(config_folder: str) -> str:

@@ -7,7 +7,8 @@ import os
 
 from sotbus.admin.setup.record import SetupRecord
 from sotbus.config import documents, loader, variables
-from sotbus.config.pool import VERSION, LoginPool, pool_path, read_pool
+from sotbus.config.loader import pool_path
+from sotbus.config.pool import VERSION, LoginPool, read_pool
 from sotbus.node import launch
 from sotbus.plugin.defaults import shared_files
 

@@ -15,7 +15,8 @@ from sotbus.admin.setup.control import NodeControl
 from sotbus.admin.setup.plan import SetupPlan, SetupStep
 from sotbus.admin.setup.record import SetupRecord
 from sotbus.config import loader
-from sotbus.config.pool import HOST_VARIABLES, LoginPool, matches, members, pool_path, read_pool
+from sotbus.config.loader import pool_path
+from sotbus.config.pool import HOST_VARIABLES, LoginPool, matches, members, read_pool
 from sotbus.errors import ConfigError
 from sotbus.folder.folder import remove_quietly
 from sotbus.machine import system

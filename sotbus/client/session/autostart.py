@@ -15,8 +15,9 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from sotbus.client.session.session import pin_in
+from sotbus.config.loader import pool_path
 from sotbus.errors import ConfigError, NeedsNode, SotbusError
-from sotbus.folder.folder import SharedFiles, make_folders
+from sotbus.folder.folder import SharedFiles, make_folders, refresh_folder
 from sotbus.folder.settings import config_pair
 from sotbus.machine import NO_NODE, system
 from sotbus.machine.files import open_regular, read_to_end
@@ -240,9 +241,13 @@ def _start_unit(unit: str, launch: Mapping[str, Any], client: Client, wait_s: fl
 
 
 def _read_pool(files: SharedFiles, record_path: str) -> LoginPool | None:
-    from sotbus.config.pool import read_pool  # a send to a running node needs no pool
+    config_folder = os.path.dirname(record_path)
+    refresh_folder(config_folder)
+    if not os.path.exists(pool_path(config_folder)):
+        return None
+    from sotbus.config.pool import read_pool  # most boxes are in no pool
 
-    return read_pool(files, os.path.dirname(record_path))
+    return read_pool(files, config_folder)
 
 
 def _own_pool(client: Client) -> LoginPool | None:

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sotbus.client.session import node_presence
 from sotbus.client.session.self_file import row_leaf
-from sotbus.config.pool import members, pool_path
+from sotbus.config.loader import pool_path
+from sotbus.config.pool import members
 from sotbus.folder.folder import SharedFiles
 from sotbus.folder.lock import gate
 from sotbus.folder.lock.boots import PREFIX, Boots

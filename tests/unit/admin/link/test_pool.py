@@ -11,7 +11,8 @@ from sotbus.cli import commands
 from sotbus.config import documents, peers, peers_edit
 from sotbus.config.host_lists import to_shell_patterns
 from sotbus.config.key_file import KeyPair
-from sotbus.config.pool import VERSION, LoginPool, card_path, matches, pool_path, read_pool
+from sotbus.config.loader import pool_path
+from sotbus.config.pool import VERSION, LoginPool, card_path, matches, read_pool
 from sotbus.config.pool_cards import trust_members
 from sotbus.errors import ConfigError, UsageError
 from sotbus.machine import confinement
