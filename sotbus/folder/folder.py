@@ -135,6 +135,11 @@ class Folder:
     def cursor(self, handle: str) -> str:
         return f"{self.root}/read/{handle}.cursor"
 
+    def served_record(self, key: str) -> str:
+        """Return the path of a service's record of its requests; see :mod:`sotbus.folder.mailbox.served`."""
+        name = os.path.basename(self.inbox(key)).removesuffix(".jsonl")
+        return f"{self.state}/sotbus-served-{name}"
+
     def records(self, host: str) -> str:
         """Return the folder of a host's session records."""
         return f"{self.state}/sessions/{host}"

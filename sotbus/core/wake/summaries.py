@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from sotbus.core.wake.backlog import extend_backlog, read_backlog
 from sotbus.errors import SotbusError
-from sotbus.folder.mailbox import served, shown_replies
+from sotbus.folder.mailbox import shown_replies
 from sotbus.folder.mailbox.reader import Position, Snapshot
 
 if TYPE_CHECKING:
@@ -168,7 +168,7 @@ def _examine(box: SessionMailbox) -> Files | None:
         mailbox,
         cursor=_find_version(folder.cursor(box.key)),
         marks=_find_version(shown_replies.marks_path(folder, box.key)) if can_have_marks else None,
-        served=_find_version(served.record_path(folder, box.key)),
+        served=_find_version(folder.served_record(box.key)),
     )
 
 

@@ -14,7 +14,7 @@ from sotbus.errors import FolderError, SotbusError
 from sotbus.folder.folder import SharedFiles, close_quietly, refresh_folder, replace_file
 from sotbus.folder.lock.flock import LockTimeoutError
 from sotbus.folder.lock.gate import reads_under_lock
-from sotbus.folder.mailbox import blocks, cursor, served, shown_replies
+from sotbus.folder.mailbox import blocks, cursor, shown_replies
 from sotbus.folder.mailbox.blocks import count_lines, end_of_last_line, line_before, lines_between, whole_lines_between
 from sotbus.folder.mailbox.cursor import Hint, cksum
 from sotbus.folder.mailbox.inbox import Inbox
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from sotbus.folder.context import Context
     from sotbus.folder.folder import Folder
     from sotbus.folder.mailbox.cursor import Cursor
+    from sotbus.folder.mailbox.served import ServedStep
     from sotbus.folder.protocols import LockManager
 
 
@@ -345,20 +346,27 @@ class UnlockedMailbox:
         self._folder = folder
         self._key = key
         self._marks = MarksFile(folder, key)
-        self._steps: list[served.ServedStep] = []
+        self._steps: list[ServedStep] = []
 
     def __enter__(self) -> UnlockedMailbox:
         self._marks.__enter__()
-        try:
-            self._steps = served.read(self._folder, self._key)
-        except OSError:
-            pass  # finished requests then look unread
+        self._steps = self._read_steps()
         self._hint = cursor.read_hint(self._folder, self._key)  # first, since one beyond the cursor is of no use
         self.read_to = cursor.of(self._folder, self._key)
         return self
 
     def __exit__(self, *_: object) -> None:
         self._marks.__exit__()
+
+    def _read_steps(self) -> list[ServedStep]:
+        """Read the record of the requests that a service has begun. Without it, finished requests look unread."""
+        try:
+            data = self._folder.files.read(self._folder.served_record(self._key))
+        except OSError:
+            return []
+        from sotbus.folder.mailbox import served  # an agent's mailbox has no such record
+
+        return served.parse_record(data)
 
     def unread(self, *, one_block: bool = False, lazy: bool = False) -> Snapshot:
         """Take a snapshot of the lines after the cursor; see :func:`take_snapshot`."""
@@ -387,6 +395,10 @@ class UnlockedMailbox:
 
     def find_marks(self, fd: int) -> list[LineSpan]:
         """Return the marked lines that follow the cursor in the open mailbox."""
+        if not (self._marks or self._steps):
+            return []
+        from sotbus.folder.mailbox import served
+
         lines_read = self.read_to.count or 0
         has_done = served.has_finished(self._steps, lines_read)
         if not (self._marks or has_done):
@@ -398,6 +410,8 @@ class UnlockedMailbox:
 
     def find_running(self, fd: int) -> list[LineSpan]:
         """Return the requests in the open mailbox that its service has last recorded as running."""
+        from sotbus.folder.mailbox import served
+
         place = self.locate(fd)
         located = served.locate(self._steps, fd, place.at, place.count)
         return [span for step, span in located if step.state == served.StepState.RUNNING]

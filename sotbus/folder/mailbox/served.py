@@ -64,20 +64,20 @@ class ServedStep:
     deaths: int = 0
 
 
-def record_path(folder: Folder, key: str) -> str:
-    name = os.path.basename(folder.inbox(key)).removesuffix(".jsonl")
-    return f"{folder.state}/sotbus-served-{name}"
-
-
 def read(folder: Folder, key: str) -> list[ServedStep]:
     """Return a mailbox's recorded steps, or none if it has no valid record. *Errors*: OSError.
 
     Call this before reading the cursor, because the record is trimmed behind it.
     """
     try:
-        data = folder.files.read(record_path(folder, key))
+        data = folder.files.read(folder.served_record(key))
     except FileNotFoundError:
         return []
+    return parse_record(data)
+
+
+def parse_record(data: bytes) -> list[ServedStep]:
+    """Return the steps in the last valid line of a record's file, or none if it has no such line."""
     while data:
         data, _, line = data.rpartition(b"\n")
         steps = _parse(line)
@@ -171,7 +171,7 @@ class RecordWriter:
 
     def __init__(self, folder: Folder, key: str) -> None:
         self._folder = folder
-        self._path = record_path(folder, key)
+        self._path = folder.served_record(key)
         self._room = 0  # the first write starts afresh
 
     def write(self, steps: Iterable[ServedStep], syncs: bool = False) -> None:

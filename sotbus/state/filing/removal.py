@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from sotbus.errors import SotbusError
 from sotbus.folder.folder import close_quietly, sync_folder
 from sotbus.folder.lock import flock
-from sotbus.folder.mailbox import cursor, owner, served, shown_replies, streamed, withdrawals
+from sotbus.folder.mailbox import cursor, owner, shown_replies, streamed, withdrawals
 from sotbus.folder.mailbox.reader import read_marks, take_snapshot
 from sotbus.folder.mailbox.results import ResultFolder
 from sotbus.machine.files import error_reason
@@ -72,7 +72,7 @@ def examine(folder: Folder, key: str, lock: LockManager | None, held: ExitStack)
     beside = (
         cursor.hint_path(folder, key),
         shown_replies.marks_path(folder, key),
-        served.record_path(folder, key),
+        folder.served_record(key),
         streamed.position_path(folder, key),
         withdrawals.marks_folder(folder, key),
         owner.owner_path(folder, key),

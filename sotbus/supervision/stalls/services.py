@@ -208,7 +208,7 @@ def _follow(watched: _Watched, service: _Found, now: float) -> None:
         folder = box.client.folder
         key = box.key
         request_files += box.path, marks_folder(folder, key)
-        progress_files += folder.cursor(key), served.record_path(folder, key), streamed.position_path(folder, key)
+        progress_files += folder.cursor(key), folder.served_record(key), streamed.position_path(folder, key)
     version = [file_version(path) for path in (*request_files, *progress_files)]
     active_at = min(now, max(map(_modified_at, progress_files)))
     is_sound = service.run.is_up and not watched.is_stalled and not watched.restarts

@@ -54,7 +54,7 @@ class Node:
 
     def __init__(self, world):
         self.world = world
-        self.record = Path(served.record_path(world.folder, "stage"))
+        self.record = Path(world.folder.served_record("stage"))
         self.results = ResultFolder(world.folder, "stage")
         self.filed = {}
         self.reports = {}

@@ -86,7 +86,7 @@ class Stage:
             for number, (state, line) in enumerate(zip(states, self.lines, strict=False))
         ]
         served.RecordWriter(self.client.folder, "stage").write(steps)
-        os.utime(served.record_path(self.client.folder, "stage"), (time.time(), time.time()))
+        os.utime(self.client.folder.served_record("stage"), (time.time(), time.time()))
 
     @property
     def results(self):
