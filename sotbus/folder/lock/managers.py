@@ -11,10 +11,12 @@ import fcntl
 import os
 import sys
 import time
+from contextlib import AbstractContextManager
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from sotbus.folder.folder import SharedFiles
+from sotbus.errors import InboxBusy
+from sotbus.folder.folder import Folder, SharedFiles
 from sotbus.folder.lock import flock
 from sotbus.folder.lock.flock import FileLock, LockTimeoutError
 from sotbus.machine import mounts, system
@@ -254,3 +256,30 @@ def inbox_lock_manager(inbox_folder: str, box: Box) -> LockManager | None:
 def fresh_read_doubt(folder: str, box: Box) -> str | None:
     """Return the reason that reads of the comm folder may be stale, or None if they are always fresh."""
     return box.file_systems.stale_read_reason(box.mount_of(folder))
+
+
+def hold_for_reading(
+    folder: Folder, handle: str, manager: LockManager, bound_s: float
+) -> AbstractContextManager[object]:
+    """Take an inbox's shared lock, and return a context manager that releases it.
+
+    *Errors*: :class:`InboxBusy` after ``bound_s`` seconds; OSError for any other lock fault.
+    """
+    try:
+        return _Entered(manager.hold(folder.inbox_lock(handle), False, bound_s))
+    except LockTimeoutError:
+        raise InboxBusy(f"the inbox for @{handle} is being written — nothing was read") from None
+
+
+class _Entered:
+    """A wrapper that enters a context manager immediately, and exits it at the end of a later ``with`` block."""
+
+    def __init__(self, context: AbstractContextManager[object]) -> None:
+        context.__enter__()
+        self._context = context
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, *error: Any) -> None:
+        self._context.__exit__(*error)

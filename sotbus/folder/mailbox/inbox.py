@@ -9,12 +9,12 @@ import errno
 import fcntl
 import os
 import time
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
-from sotbus.errors import FilingFailed, InboxBusy, InboxLockHeld
+from sotbus.errors import FilingFailed, InboxLockHeld
 from sotbus.folder.folder import close_quietly, sync_folder, write_whole
 from sotbus.folder.lock import flock
-from sotbus.folder.lock.managers import is_for_one_machine
+from sotbus.folder.lock.managers import hold_for_reading, is_for_one_machine
 from sotbus.folder.mailbox.blocks import end_of_last_line
 from sotbus.machine import files, system
 from sotbus.machine.files import error_reason
@@ -193,10 +193,7 @@ class Inbox:
 
         *Errors*: :class:`InboxBusy` after ``bound_s`` seconds; OSError for any other lock fault.
         """
-        try:
-            return _Entered(self.manager.hold(self.lock_path, False, bound_s))
-        except flock.LockTimeoutError:
-            raise InboxBusy(f"the inbox for @{self.handle} is being written — nothing was read") from None
+        return hold_for_reading(self.folder, self.handle, self.manager, bound_s)
 
 
 class _WriteLock:
@@ -289,20 +286,6 @@ class InboxFile:
             self._inbox.write(self.fd, complete, work, self._is_leased)
         else:
             work.under_lock(self._inbox, self.fd, complete, self._is_leased)
-
-
-class _Entered:
-    """A wrapper that enters a context manager immediately, and exits it at the end of a later ``with`` block."""
-
-    def __init__(self, context: AbstractContextManager[object]) -> None:
-        context.__enter__()
-        self._context = context
-
-    def __enter__(self) -> None:
-        pass
-
-    def __exit__(self, *error: Any) -> None:
-        self._context.__exit__(*error)
 
 
 def forget_lost_write(fd: int) -> None:

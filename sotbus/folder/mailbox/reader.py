@@ -14,10 +14,10 @@ from sotbus.errors import FolderError, SotbusError
 from sotbus.folder.folder import SharedFiles, close_quietly, refresh_folder, replace_file
 from sotbus.folder.lock.flock import LockTimeoutError
 from sotbus.folder.lock.gate import reads_under_lock
+from sotbus.folder.lock.managers import hold_for_reading
 from sotbus.folder.mailbox import blocks, cursor, shown_replies
 from sotbus.folder.mailbox.blocks import count_lines, end_of_last_line, line_before, lines_between, whole_lines_between
 from sotbus.folder.mailbox.cursor import Hint, cksum
-from sotbus.folder.mailbox.inbox import Inbox
 from sotbus.folder.mailbox.shown_replies import LineSpan, MarksFile
 from sotbus.machine.files import error_reason, is_there
 from sotbus.wire import message, plain_lines
@@ -468,7 +468,7 @@ class ReadLock:
         try:
             manager = _find_manager(context) if there else None
             if manager is not None:
-                held = Inbox(folder, handle, manager).locked_for_reading(self._wait_s)
+                held = hold_for_reading(folder, handle, manager, self._wait_s)
                 held.__enter__()
                 self._held = held
         except OSError as error:

@@ -186,19 +186,19 @@ def test_a_locked_mailbox_is_skipped(past: Past) -> None:
 @pytest.mark.parametrize("meanwhile", ["nothing", "new mail", "another reader"])
 def test_a_reader_that_a_removal_overtakes_leaves_no_lock_file(past, monkeypatch, meanwhile) -> None:
     past.ended(U)
-    lock = Inbox.locked_for_reading
+    lock = reader.hold_for_reading
 
-    def overtaken(inbox, bound_s):
-        monkeypatch.setattr(Inbox, "locked_for_reading", lock)
+    def overtaken(folder, key, manager, bound_s):
+        monkeypatch.setattr(reader, "hold_for_reading", lock)
         past.prune()
         assert past.files() == []
         if meanwhile == "new mail":
-            inbox.append(b'{"msg":"new"}\n', 0)
+            Inbox(folder, key, manager).append(b'{"msg":"new"}\n', 0)
         elif meanwhile == "another reader":
-            others.enter_context(lock(inbox, 0))
-        return lock(inbox, bound_s)
+            others.enter_context(lock(folder, key, manager, 0))
+        return lock(folder, key, manager, bound_s)
 
-    monkeypatch.setattr(Inbox, "locked_for_reading", overtaken)
+    monkeypatch.setattr(reader, "hold_for_reading", overtaken)
     with ExitStack() as others:
         assert past.poll(U) == (["new"] if meanwhile == "new mail" else [])
     assert (f"{U}.lock" in past.files()) == (meanwhile != "nothing")
