@@ -91,6 +91,8 @@ def register(manager: pluggy.PluginManager, name: str, origin: str, namespace: o
 def _refuse_overlooked_hooks(manager: pluggy.PluginManager, plugin: LoadedPlugin) -> None:
     """Refuse a plugin with a marked object that pluggy skips, as it does one that ``functools.cache`` has wrapped."""
     for name in dir(plugin.namespace):
+        if name.startswith("__") and name.endswith("__"):
+            continue  # Python's own attributes, which are most of a module's names
         member = inspect.getattr_static(plugin.namespace, name, None)
         if _is_marked(member) and manager.parse_hookimpl_opts(plugin.namespace, name) is None:
             raise _refusal(
