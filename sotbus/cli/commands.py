@@ -167,9 +167,9 @@ class SelectedCommand(NamedTuple):
     command: Command
     words: list[str]
     """The words after the name."""
-    menu: Parser
-    """The parser that read the name: that of ``sotbus``, or of ``sotbus comm``."""
-    config: str | None
+    menu: Parser | None = None
+    """The parser that read the name: that of ``sotbus``, or of ``sotbus comm``. None if the line begins with it."""
+    config: str | None = None
     """The value of the menu's ``--config``."""
     outer_config: str | None = None
     """The value of a ``--config`` before ``comm``."""
@@ -182,6 +182,8 @@ def parse(words: list[str]) -> Namespace:
 
 def select(words: list[str]) -> SelectedCommand:
     """Find the command that a line names, without importing its module. *Errors*: as for :func:`parse`."""
+    if words and words[0] in COMMANDS and words[0] not in ("comm", "help"):
+        return SelectedCommand(COMMANDS[words[0]], words[1:])
     try:
         selected = _select(_root(), words, list(COMMANDS))
         if selected.command.name != "comm":
@@ -197,7 +199,7 @@ def select(words: list[str]) -> SelectedCommand:
 def read_arguments(selected: SelectedCommand) -> Namespace:
     """Import the selected command's module, and parse its arguments. *Errors*: as for :func:`parse`."""
     name = selected.command.name
-    is_script = selected.menu.get_default("script")
+    is_script = selected.menu is not None and selected.menu.get_default("script")
     branch = Parser(prog=f"sotbus {name}")
     _declare_branch(branch, selected.command, script=is_script)
     try:
@@ -209,7 +211,7 @@ def read_arguments(selected: SelectedCommand) -> Namespace:
         _print_usage(error)
         raise
     config = _choose_config(branch, getattr(given, "config", None), selected.config)
-    given.config = _choose_config(selected.menu, config, selected.outer_config)
+    given.config = _choose_config(selected.menu or branch, config, selected.outer_config)
     return given
 
 
