@@ -67,7 +67,7 @@ class TurnEnd:
         handle = boxes[0].owner
         if handle is not None and not self._is_listed(handle):
             return ""
-        output = self._announce(boxes) or self._remind(record)
+        output = self._announce(boxes, record) or self._remind(record)
         self._set_stop_at(handle, is_extended=bool(output))  # stop_at prevents a wake while the turn continues
         return output
 
@@ -134,7 +134,7 @@ class TurnEnd:
             self._set_stop_at(handle, is_extended=True)
             return box.read(warn, after=after)
 
-    def _announce(self, boxes: Mailboxes) -> str:
+    def _announce(self, boxes: Mailboxes, record: Record) -> str:
         """Return the output that tells the agent about new mail, or about a new problem with locking its inbox.
 
         Return ``""`` if there is nothing new. Each announcement is saved in a file, so that it is not repeated.
@@ -142,7 +142,6 @@ class TurnEnd:
         faults: list[str] = []
         name = boxes[0].key
         tick = Tick(self._client.folder, f"{MAIL_TICK}{self._key}")
-        record = load_own_record(self._client)
         told, reads = _parse_totals(tick.read(), boxes[0].name), record.mail.unfinished_reads
         if reads > told.get(READS, 0) or self._is_in_doubt:
             told = {}
@@ -168,14 +167,15 @@ class TurnEnd:
         """Charge a longer turn to the session's wake budget, and return the output that gives the agent its mail."""
         from sotbus.agents.hook.offer import Offer, make_offer
 
-        client, call, offer = self._client, self._call, Offer()
+        client, call = self._client, self._call
+        is_whole = all(seen.cursor is not None for seen in snapshots)  # no read began at a saved position
         try:
-            with OwnRecordEditor(client) as record:
+            with OwnRecordEditor(client) as record:  # one write saves both the charge and the offer
                 record.budget.spend(client.settings.wake_budget, client.clock())
-            is_whole = all(seen.cursor is not None for seen in snapshots)  # no read began at a saved position
-            offer = make_offer(call, client, boxes, snapshots, has_text=is_whole and not self._is_in_doubt)
+                offer = make_offer(call, client, boxes, snapshots, has_text=is_whole and not self._is_in_doubt)
         except (SotbusError, OSError) as error:
             self._note(str(error))
+            offer = Offer()
         text = f"New sot-comm mail for @{boxes[0].key}{offer.senders} — {call.harness.how_to_read()}"
         text += ", act on it, then end the turn."
         return offer.output(call, "turn-end", " ".join([*faults, offer.text or text]))
