@@ -25,7 +25,7 @@ const IS_OFF = process.env.SOT_COMM_HOOKS === "off";
  * The succession of conversations on one terminal's screen. `/new` leads to the start screen, where the next prompt
  * creates a conversation. One that is older than that was opened from the list, and replaces none.
  */
-class Screen {
+class OpencodeScreen {
   #last = "";
   #leftAt = Infinity;
 

@@ -188,7 +188,7 @@ class Root {
 }
 
 /** A session that another one started. It has no ID of its own on the bus, but an address below its root's. */
-class Subagent {
+class OpencodeSubagent {
   #running = false;
   greeting = "";
   ready = Promise.resolve();
@@ -233,7 +233,7 @@ class Subagent {
  * `host` has `cwd`, `env`, `commands`, `wake(id, text, summary)`, and `lookUp(id)` for opencode's record of a
  * session. `hasSynthetic` says that a wake is a synthetic message, and not a prompt.
  */
-class Sessions {
+class OpencodeSessions {
   #sessions = new Map();
   #closed = false;
 
@@ -247,7 +247,7 @@ class Sessions {
     if (!this.#sessions.has(id)) {
       const session = this.host.lookUp(id).then(async ({ parentID, agent, time, title }) => {
         const parent = parentID && (await this.open(parentID));
-        const made = parent ? new Subagent(id, agent, parent.root) : new Root(id, this.host);
+        const made = parent ? new OpencodeSubagent(id, agent, parent.root) : new Root(id, this.host);
         made.title = title;
         if (time?.busy > (time?.idle ?? 0)) made.started(); // version 2 reloads plugins in the middle of a turn
         return made;

@@ -63,7 +63,7 @@ function announce(ctx, { id, directory }, replaces) {
 
 function terminal2(ctx) {
   if (IS_OFF) return;
-  const screen = new Screen();
+  const screen = new OpencodeScreen();
   let withdraw;
   const stop = follow(
     () => {

@@ -27,7 +27,7 @@ async function server1({ client, directory }) {
   if (IS_OFF) return {};
   const lookUp = async (id) => (await client.session.get({ path: { id }, throwOnError: true })).data;
   const commands = new Commands();
-  const sessions = new Sessions({
+  const sessions = new OpencodeSessions({
     cwd: directory,
     env: process.env,
     commands,
@@ -49,7 +49,7 @@ async function server1({ client, directory }) {
   });
 
   const channel = new BroadcastChannel(CHANNEL);
-  const screen = new Screen();
+  const screen = new OpencodeScreen();
   let shown, hide;
   let showing = Promise.resolve();
   const show = guarded(async (id) => {

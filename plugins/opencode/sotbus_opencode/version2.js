@@ -48,7 +48,7 @@ async function server2(ctx) {
   const lookUp = (sessionID) => ctx.session.get({ sessionID });
   const hasSynthetic = Boolean(ctx.session.synthetic);
   const commands = new Commands();
-  const sessions = new Sessions({
+  const sessions = new OpencodeSessions({
     cwd: ctx.location.directory,
     env: dropIdentity({ ...process.env }),
     commands,

@@ -133,7 +133,7 @@ class MainSession {
 }
 
 /** Any other session of the process is a subagent of the main one, for the length of each turn. */
-class Subagent {
+class PiSubagent {
   #parent = null;
 
   constructor(ctx) {
@@ -182,7 +182,7 @@ export default function (pi) {
 
   for (const name of EVENTS) {
     pi.on(name, (event, ctx) => {
-      if (!session || (session.conversation?.ended && name === "agent_start")) session = new Subagent(ctx);
+      if (!session || (session.conversation?.ended && name === "agent_start")) session = new PiSubagent(ctx);
       return session[name]?.(event);
     });
   }

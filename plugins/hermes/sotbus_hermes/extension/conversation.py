@@ -27,7 +27,7 @@ hermes runs the commands and reads the files that a prompt mentions. It drops th
 SHELL_WAKE_PROMPT = "[sot-comm] you have mail: unless it follows, run sotbus poll"
 
 
-class Conversation:
+class HermesConversation:
     """Any thread may call it, and no method waits for a hook. While it is idle, a watcher waits for mail.
 
     :param wake: starts a turn with a prompt; None for a run that must not be woken.

@@ -19,7 +19,7 @@ from threading import Event, RLock, Thread
 from typing import Any
 
 from . import host
-from .conversation import Conversation
+from .conversation import HermesConversation
 from .hook_runner import HookRunner
 
 HOOKS = (
@@ -52,7 +52,7 @@ REFUSAL = "This conversation is not a sotbus session: it shares its hermes proce
 class ToolCaller:
     """A conversation's main agent, or one of its delegates."""
 
-    conversation: Conversation
+    conversation: HermesConversation
     agent_id: str = ""
     session_id: str = ""
 
@@ -68,7 +68,7 @@ class HermesSession:
         self._has_tools = has_tools
         self._hooks = HookRunner(command)
         self._lock = RLock()
-        self._current: Conversation | None = None
+        self._current: HermesConversation | None = None
         self._greeted = Event()
         self._callers: dict[str, ToolCaller] = {}
         self._session_id = self._task_id = self._turn_id = ""
@@ -206,7 +206,7 @@ class HermesSession:
             for task_id in [task for task, caller in self._callers.items() if caller.session_id == child_session_id]:
                 self._end_delegate(task_id)
 
-    def _main(self, task_id: str) -> Conversation | None:
+    def _main(self, task_id: str) -> HermesConversation | None:
         caller = self.caller(task_id)
         return caller.conversation if caller and not caller.agent_id else None
 
@@ -224,7 +224,7 @@ class HermesSession:
             if not self._is_closed:
                 self._follow(terminal.session_id, terminal).rename(name)
 
-    def _take_text(self, conversation: Conversation) -> str:
+    def _take_text(self, conversation: HermesConversation) -> str:
         """Return what the agent has not been told yet, and show the person its summary."""
         text, summaries = conversation.take()
         if summaries and (terminal := host.HermesTerminal.of(self._ctx)):
@@ -255,7 +255,7 @@ class HermesSession:
             self._start_by = time.monotonic() + START_S
         return time.monotonic() >= self._start_by
 
-    def _follow(self, session_id: str, terminal: host.HermesTerminal | None) -> Conversation:
+    def _follow(self, session_id: str, terminal: host.HermesTerminal | None) -> HermesConversation:
         """The conversation that has this ID now. If it is another than before, it takes that one's place."""
         current, compressions = self._current, terminal.compressions if terminal else 0
         is_known = current is not None and session_id == self._session_id
@@ -267,7 +267,7 @@ class HermesSession:
         self._session_id, self._compressions = session_id, compressions
         return current
 
-    def _switch(self, conversation_id: str, terminal: host.HermesTerminal | None) -> Conversation:
+    def _switch(self, conversation_id: str, terminal: host.HermesTerminal | None) -> HermesConversation:
         os.environ.pop(SHARED, None)
         former = self._current
         if former is not None:
@@ -275,7 +275,7 @@ class HermesSession:
                 self._end_delegate(task_id)
             former.end(reason="clear")
         wake = partial(self._submit_wake, terminal) if terminal else None
-        current = self._current = Conversation(
+        current = self._current = HermesConversation(
             self._hooks, conversation_id, host.project_folder(), wake, has_tools=self._has_tools
         )
         self._greeted = current.start()
