@@ -148,7 +148,8 @@ class Sender(NamedTuple):
 
     def origin(self) -> dict[str, Any]:
         """Build the ``origin`` field of a stored message, which mail readers use to display the sender."""
-        parts: dict[str, Any] = {"kind": self.kind, "id": str(self.recipient), "node": self.node}
+        # Plugins get this in a Filing, so it has plain strings.
+        parts: dict[str, Any] = {"kind": str(self.kind), "id": str(self.recipient), "node": self.node}
         if self.label:
             parts["label"] = self.label
         if self.public_label is not None:
@@ -157,7 +158,7 @@ class Sender(NamedTuple):
         if self.label and handle not in ("", self.label):  # other nodes know the session by that too
             parts["handle"] = handle
         if self.proof:
-            parts["proof"] = self.proof
+            parts["proof"] = str(self.proof)
         if self.answers_to:
             parts["answers_to"] = self.answers_to
         return {**parts, "attested": self.kind != SenderKind.ANONYMOUS}

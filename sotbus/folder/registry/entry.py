@@ -77,7 +77,7 @@ class _TextField:
         return value if isinstance(value, str) else ""
 
     def __set__(self, entry: Entry, value: str) -> None:
-        entry.fields[self._name] = value
+        entry.fields[self._name] = str(value)  # marshal, which finds the changed entries, refuses an enum's member
 
 
 class Entry:

@@ -43,7 +43,7 @@ NOUNS = {
 class Alert(NamedTuple):
     """An event of which the person is notified, with its line in a notification."""
 
-    kind: str
+    kind: AlertKind
     line: str
 
 
@@ -68,7 +68,7 @@ def merge(alerts: Collection[Alert], node: str) -> Notification:
         if more := sum(count for _, count in lines[MAX_LINES:]):
             body.append(f"and {counted(more, f'more {NOUNS[kind]}')}")
     summary = ", ".join(counted(totals[kind], NOUNS[kind]) for kind in kinds)
-    return Notification(f"sotbus on {node}: {summary}", "\n".join(body), kinds)
+    return Notification(f"sotbus on {node}: {summary}", "\n".join(body), tuple(map(str, kinds)))
 
 
 def _one_line(text: str, limit: int) -> str:

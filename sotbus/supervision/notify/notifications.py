@@ -51,7 +51,7 @@ PARTLY_SENT = "partly_sent"
 
 def build_test(node: str) -> Notification:
     """Build the notification that tests a destination."""
-    return Notification(f"sotbus on {node}: test", "Notifications from this node work.", (AlertKind.TEST,))
+    return Notification(f"sotbus on {node}: test", "Notifications from this node work.", (AlertKind.TEST.value,))
 
 
 class NotifyingWaker(Protocol):

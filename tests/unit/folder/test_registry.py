@@ -28,6 +28,7 @@ from sotbus.folder.registry import registry as module
 from sotbus.folder.registry.entry import Entry
 from sotbus.folder.registry.registry import Registry
 from sotbus.plugin.defaults import shared_files
+from sotbus.wire.activity import Activity
 
 pytestmark = [
     pytest.mark.never_rerun,
@@ -413,6 +414,7 @@ def test_a_write_encodes_only_the_entries_that_changed(monkeypatch: pytest.Monke
     document = text.document()
     before = json_text.RegistryBaseline(text, document)
     document["agents"]["h3"]["l"].append("y")
+    Entry(document["agents"]["h4"]).set_state(Activity.WORKING, "now")
     expected = json_text.dump(document)
     monkeypatch.setattr(json_text, "dump", None)
     assert before.put(document).data == expected

@@ -116,7 +116,7 @@ async def test_a_burst_is_merged_and_crowds_out_no_other_kind(nursery, autojump_
     person.node.stalled("budget", "api", "is paused")
     person.node.stalled("blocked", "db", "has waited")
     [body] = await person.bodies()
-    assert person.waker.notified[0].kinds == ("blocked", "paused", "stalled", "mail")
+    assert repr(person.waker.notified[0].kinds) == "('blocked', 'paused', 'stalled', 'mail')"
     assert body.splitlines() == [
         "db has waited",
         "api is paused",
@@ -180,7 +180,7 @@ async def test_a_bug_in_a_plugin_is_reported_without_its_message(nursery, autoju
     assert "ValueError" in status.problem
     assert "secret" not in f"{status} {person.logged}"
     [status] = await person.node.report(test=True)
-    assert (status.problem, person.waker.notified[0].kinds) == ("", ("test",))
+    assert (status.problem, repr(person.waker.notified[0].kinds)) == ("", "('test',)")
 
 
 async def test_a_waker_that_hangs_is_timed_out(nursery, autojump_clock):
