@@ -28,7 +28,6 @@ from sotbus.client.session.autostart import make_node_client
 from sotbus.errors import BadRequest, SotbusError, UsageError
 from sotbus.machine.times import local_stamp
 from sotbus.wire.boxes import command_on
-from sotbus.wire.label import ANONYMOUS
 from sotbus.wire.message import shown_text
 from sotbus.wire.notices import NoticeKind
 from sotbus.wire.operations import DismissRequest
@@ -229,7 +228,7 @@ def _read_new(inbox: InboxClient, ages: Ages, given: Namespace) -> None:
         output.flush()
         inbox.mark_read(page.messages[-1].number)
         shown += page.messages
-    answerable = [message.number for message in shown if not message.notice and not _is_anonymous(message)]
+    answerable = [message.number for message in shown if not message.notice and not message.anonymous]
     if not (shown or given.json):
         output.out(output.shown(f"No new messages for {page.address}."))
     elif answerable and not given.json:
@@ -255,14 +254,11 @@ def _show_past(client: Client, inbox: InboxClient, ages: Ages, given: Namespace)
         output.out("No messages.")
 
 
-def _is_anonymous(message: InboxMessage) -> bool:
-    return message.from_.rpartition("@")[0].endswith(f" · {ANONYMOUS}")
-
-
 def _show(message: InboxMessage, inbox: str, ages: Ages, given: Namespace, mark: str = "") -> None:
     """Print a message. Every line of its text is indented, so that none can pose as another message's heading."""
     if given.json:
-        output.out(as_json(json.dumps(message).encode()))
+        documented = {key: value for key, value in message.items() if key != "anonymous"}
+        output.out(as_json(json.dumps(documented).encode()))
         return
     remarks = f"{ages.of(message.at)}{', expired' * message.expired}{', a reply' * bool(message.re)}"
     remarks += f", written {local_stamp(message.written)}{ages.of(message.written)}" if message.written else ""

@@ -19,6 +19,7 @@ from sotbus.errors import SotbusError
 from sotbus.folder.registry.entry import age_s
 from sotbus.machine.text import ago, duration
 from sotbus.plugin.own_node import own_node_name
+from sotbus.protocols import JobOutcome
 from sotbus.wire.operations import JobsRequest
 from sotbus.wire.results import Jobs
 
@@ -163,7 +164,7 @@ def _time(job: Job) -> str:
 def _details(ids: JobIds, box: OwnBox, job: Job) -> Iterator[str]:
     where = caller.called_as if box.is_here else box.box
     detail = point_commands(job.detail, where)  # a pid in it means another process here
-    yield "; ".join(filter(None, (job.result if job.outcome != "succeeded" else "", detail)))
+    yield "; ".join(filter(None, (job.result if job.outcome != JobOutcome.SUCCEEDED.value else "", detail)))
     yield job.stuck and f"cannot start: {job.stuck}"
     yield f"submitted by job {ids.format(job.parent, box)}" if job.parent else ""
     if job.due:

@@ -20,6 +20,7 @@ from sotbus.errors import EX_FAILED, NeedsNode, SotbusError, UsageError
 from sotbus.machine import NO_NODE, system
 from sotbus.machine.files import error_reason
 from sotbus.plugin.entry_points import skipped_among
+from sotbus.wire.kinds import Role
 from sotbus.wire.operations import StatusRequest
 
 if TYPE_CHECKING:
@@ -168,7 +169,7 @@ def format_status(status: NodeStatus) -> list[str]:
             state = output.colour("up", output.GREEN) + f" for {_span(link.up_s or 0)}{trip}, {rates}"
         else:
             state = output.colour("down", output.RED) + (f", {shown(link.why)}" if link.why else "")
-        if link.role == "link":
+        if link.role == Role.LINK:
             state += "; sot-comm, only mail for @handles"
         for wrong in (link.clash, link.fault):
             if wrong:

@@ -38,12 +38,6 @@ Three checks span 0.5 s, which is longer than a normal wait for the disk.
 
 EX_INTERRUPTED = 128 + signal.SIGINT
 
-USUAL_PREFIX = "FAILED: "
-"""The default prefix of the watchdog's message.
-
-While this prefix is in use, Ctrl-C exits with ``EX_INTERRUPTED``. A send sets its own prefix and exit status.
-"""
-
 SAMPLE_S = 0.25
 """Interval in seconds at which the watchdog checks whether the command's thread is blocked."""
 
@@ -232,7 +226,8 @@ class Watchdog:
         self._bound_s = MOUNT_WAIT_S
         self._folder = ""
         self._paused = False
-        self.expect("the operation may or may not have completed")
+        self.expect("the operation may or may not have completed", "FAILED: ")
+        self._interrupted_status = EX_INTERRUPTED  # until the command says what to expect
         stopped = threading.Event()
         # A new thread inherits the signal mask. With SIGINT blocked from its start, the watchdog never receives Ctrl-C
         # itself, so sigpending(2) shows it a signal that the blocked thread cannot receive.
@@ -262,13 +257,16 @@ class Watchdog:
             wait_s: float = getattr(settings, self._lock_wait)
             self._bound_s, self._folder = wait_s + settings.touch_wait_s + settings.mount_wait_s, folder
 
-    def expect(self, outcome: str, prefix: str = USUAL_PREFIX, status: int = EX_FAILED, hint: str = "") -> None:
+    def expect(self, outcome: str, prefix: str, status: int = EX_FAILED, hint: str = "") -> None:
         """Set the message and the exit status with which the watchdog ends the process if a later call hangs.
+
+        They also apply if Ctrl-C ends that call.
 
         :param outcome: what the user should assume about the command's work.
         :param hint: advice to add to the usual hint.
         """
         self._outcome, self._prefix, self._status = outcome, prefix, status
+        self._interrupted_status = status
         self._hint = f"{HINT}; {hint}" if hint else HINT
 
     def pause(self) -> None:
@@ -320,7 +318,7 @@ class Watchdog:
             if self.on_timeout and self._status and not interrupted:
                 self.on_timeout(MountHung(f"{when}; {self._outcome}", hint=self._hint))
         finally:
-            os._exit(EX_INTERRUPTED if interrupted and self._prefix == USUAL_PREFIX else self._status)
+            os._exit(self._interrupted_status if interrupted else self._status)
 
 
 watchdog = Watchdog()

@@ -118,7 +118,7 @@ def _may_be_on(row: SessionRow, box: OwnBox) -> bool:
 def _add_words(row: SessionRow, words: SessionWords) -> None:
     if words.last_words:
         row["last_words"] = words.last_words
-    if words.request and row.state == "blocked":
+    if words.request and row.state == Activity.BLOCKED:
         row["request"] = words.request
     elif words.question and row.state != Activity.PARKED:
         row["request"] = words.question

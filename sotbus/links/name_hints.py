@@ -23,8 +23,7 @@ from sotbus.wire.boxes import command_on
 from sotbus.wire.history import NO_END, Bearer, Bearers, NameHint, PeerNameHint, PeerSpokeHints
 from sotbus.wire.label import is_reserved
 from sotbus.wire.message import shown
-from sotbus.wire.resolve.errors import Gone, NotFound, Unavailable, UnknownNode
-from sotbus.wire.resolve.local import LIST_HINT
+from sotbus.wire.resolve.errors import LIST_HINT, Gone, NotFound, Unavailable, UnknownNode, Unresolved
 
 if TYPE_CHECKING:
     from collections.abc import Container, Mapping
@@ -114,8 +113,8 @@ class NameHints:
         with suppress(SotbusError), trio.move_on_at(min(deadline - GRACE_S, trio.current_time() + LOOK_S)):
             target = parse_target(to)
             address = Address(Name(target.name)) if isinstance(target, AtHandle) else target
-            is_generic = error.hint in ("", LIST_HINT, self._router.nodes.not_found_hint(address.recipient, error))
-            if not (isinstance(address.recipient, Name) and is_generic):
+            specific_hint = error.specific_hint if isinstance(error, Unresolved) else error.hint
+            if specific_hint or not isinstance(address.recipient, Name):
                 return
             name, here = address.recipient.text, self._recipients.node
             if is_for_peer:

@@ -16,8 +16,7 @@ from sotbus.wire import subcodes
 from sotbus.wire.activity import Activity
 from sotbus.wire.listing import Filter
 from sotbus.wire.receipts import ReceiptState
-from sotbus.wire.resolve.errors import NotFound, Unavailable
-from sotbus.wire.resolve.local import LIST_HINT
+from sotbus.wire.resolve.errors import LIST_HINT, NotFound, Unavailable
 from sotbus.wire.response import refusal_payload
 from sotbus.wire.results import Listed
 

@@ -32,11 +32,10 @@ from sotbus.wire.label import ANONYMOUS as ANON
 from sotbus.wire.label import HUMAN, SPAWN
 from sotbus.wire.message import NOTICE_SENDER
 from sotbus.wire.peer_operations import LEFT_TO_OTHER, NOT_LIVE
-from sotbus.wire.resolve.errors import Ambiguous, Gone, NotFound, Unavailable, UnknownNode
+from sotbus.wire.resolve.errors import Ambiguous, Gone, NotFound, Unavailable, UnknownNode, Unresolved, unlisted
 from sotbus.wire.resolve.local import (
     ANY_BOX,
     HERE,
-    LIST_HINT,
     ResolvedTarget,
     ResolveResult,
     claims_on,
@@ -262,7 +261,8 @@ class Router:
             found.outcome.hint = f"the person's inbox is {person.address}"
         if self._first_prompts and isinstance(found.outcome, NotFound | NotHere):
             name = target.name if isinstance(target, AtHandle) else str(target.recipient)
-            found.outcome.hint = await self._first_prompts.hint(name, deadline) or found.outcome.hint
+            if hint := await self._first_prompts.hint(name, deadline):
+                found.outcome.hint = hint
         return found
 
     async def _find_fresh(self, target: Target, hop: Hop, deadline: float) -> tuple[ResolveResult, RegistrySnapshot]:
@@ -293,8 +293,8 @@ class Router:
                 return ResolveResult(fresh.outcome, found.steps + fresh.steps, unreachable=found.unreachable)
             if isinstance(found.outcome, NotFound) and isinstance(local, Gone):
                 found.outcome = local
-        if isinstance(found.outcome, NotFound | Unavailable) and found.outcome.hint in ("", LIST_HINT):
-            found.outcome.hint = self.nodes.not_found_hint(wanted, found.outcome)
+        if isinstance(found.outcome, Unresolved):
+            found.outcome.generic_hint = self.nodes.not_found_hint(wanted, found.outcome)
         return found
 
     async def resolve_for_peer(self, to: str, deadline: float, hop: Hop) -> ResolveResult:
@@ -514,7 +514,7 @@ class Router:
                 if entry.fields
                 else "is not registered in this comm folder"
             )
-            raise NotFound(f"@{bounded(handle)} {why}", hint=LIST_HINT)
+            raise unlisted(f"@{bounded(handle)} {why}")
         return instance
 
     async def _identify_elsewhere(self, target: Address, deadline: float) -> str:

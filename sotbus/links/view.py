@@ -22,8 +22,8 @@ from sotbus.wire.kinds import RecipientKind
 from sotbus.wire.link_states import QueryStatus
 from sotbus.wire.peer_operations import PeerSpokeMatches
 from sotbus.wire.resolve.directory import Claim
-from sotbus.wire.resolve.errors import Ambiguous, NotFound, Unavailable, UnknownNode
-from sotbus.wire.resolve.local import LIST_HINT, ResolvedTarget, ResolveResult, rank
+from sotbus.wire.resolve.errors import LIST_HINT, Ambiguous, Unavailable, UnknownNode, unlisted
+from sotbus.wire.resolve.local import ResolvedTarget, ResolveResult, rank
 from sotbus.wire.resolve.nodes import KnownNode, select, similar_nodes
 from sotbus.wire.resolve.view import choose, claim_address, looked_up
 
@@ -196,7 +196,7 @@ class View:
         if hub := self._links.colleague_for(address.node):
             return remote(address, hub.name)
         if forwarding:
-            hint = self._sot_comm_hint(address.node) or "run 'sotbus recipients' to list addresses"
+            hint = self._sot_comm_hint(address.node) or LIST_HINT
             raise self._behind_colleague(address.node) or UnknownNode(f"unknown node {address.node}", hint=hint)
         if route is None:
             raise self.unknown(address.node)
@@ -219,7 +219,7 @@ class View:
             return ResolveResult(to if self._links.is_up(node) else down, steps)
         rule, best = rank(looked_up(wanted), listing.claims())
         if rule is None:
-            return ResolveResult(NotFound(f"{node} has no recipient {bounded(str(wanted))}", hint=LIST_HINT), steps)
+            return ResolveResult(unlisted(f"{node} has no recipient {bounded(str(wanted))}"), steps)
         return _resolution(wanted, choose(wanted, node, rule, best), [*steps, ("rule", rule)])
 
     async def decide(

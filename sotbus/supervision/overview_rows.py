@@ -14,7 +14,6 @@ from sotbus.client.session.budget import PAUSE_REASONS
 from sotbus.client.session.mail import SessionMailbox
 from sotbus.client.session.starting import judge_spawn
 from sotbus.client.session.status import (
-    BUSY,
     IN_TURN,
     EndingKind,
     Facts,
@@ -471,7 +470,7 @@ def _why_unread(facts: Facts, status: Status, name: str) -> tuple[str, str]:
         if facts.is_shared and not facts.is_agent:
             return "a program reads its own mail", ""
         return "about to be woken", ""
-    if facts.refusal in (BUSY, *IN_TURN.values()) and status.doing in IN_TURN:
+    if facts.was_refused_in_turn and status.doing in IN_TURN:
         return f"not woken: {IN_TURN[status.doing]}", BUSY_HINTS[status.doing] if facts.is_agent else ""
     if facts.refusal == NotWoken.NO_WAKER and not facts.is_agent:
         return "not woken: not an agent", "it reads its mail with 'sotbus poll'"

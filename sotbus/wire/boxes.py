@@ -107,7 +107,7 @@ class Boxes(Result):
     """
 
     own: BoxReport
-    role: str = ""
+    role: Role | str = ""
     contacts: list[BoxContact] = []
     spokes: list[BoxContact] = []
     unlisted: str = ""

@@ -12,6 +12,7 @@ from __future__ import annotations
 import json
 import math
 from dataclasses import dataclass, field
+from enum import StrEnum
 from typing import Any
 
 from sotbus.errors import BadRequest
@@ -29,7 +30,16 @@ TOO_DEEP = f"nested more than {MAX_DEPTH} levels deep"
 VERSION = 1
 """The ``v`` of a frame that answers no other. Any positive ``v`` is read: it is its writer's protocol number."""
 
-KINDS = frozenset(["req", "res", "evt"])
+
+class SocketFrameKind(StrEnum):
+    """The ``kind`` of a frame."""
+
+    REQUEST = "req"
+    RESPONSE = "res"
+    EVENT = "evt"
+
+
+_KINDS = {kind.value: kind for kind in SocketFrameKind}
 
 MAX_ID = 2**64 - 1
 """The largest frame ID. IDs are unsigned 64-bit integers."""
@@ -119,12 +129,11 @@ class FrameError(BadRequest):
 class Frame:
     """One unit of the socket protocol: a request, a response or an event.
 
-    ``kind`` is ``req``, ``res`` or ``evt`` accordingly. An event that was sent without an ``id`` has the ID 0.
-    ``version`` is the frame's ``v``, which its response repeats.
+    An event that was sent without an ``id`` has the ID 0. ``version`` is the frame's ``v``, which its response repeats.
     """
 
     id: int
-    kind: str
+    kind: SocketFrameKind
     op: str
     payload: dict[str, Any] = field(repr=False)
     version: int = VERSION
@@ -133,13 +142,13 @@ class Frame:
         """Encode a response to this request. *Errors*: see :func:`encode`."""
         if self.op == "comm.file" and len(payload) == 1 and payload.get("ok") is True:  # the most frequent response
             return b'{"v":%d,"id":%d,"kind":"res","op":"comm.file","payload":{"ok":true}}\n' % (self.version, self.id)
-        return encode(self.id, "res", self.op, payload, self.version, max_bytes)
+        return encode(self.id, SocketFrameKind.RESPONSE, self.op, payload, self.version, max_bytes)
 
     def refuse(self, error: str, code: str, **more: object) -> bytes:
         """Encode an error response to this request. Lone surrogates become ``?``. *Errors*: see :func:`encode`."""
         payload = {"error": error.encode("utf-8", "replace").decode("utf-8"), "code": code, **more}
         op = self.op if len(self.op) <= MAX_OP else bounded(self.op)
-        return encode(self.id, "res", op, payload, self.version)
+        return encode(self.id, SocketFrameKind.RESPONSE, op, payload, self.version)
 
 
 class Decoder:
@@ -180,7 +189,12 @@ class Decoder:
 
 
 def encode(
-    number: int, kind: str, op: str, payload: dict[str, Any], version: int = VERSION, max_bytes: int = MAX_FRAME_BYTES
+    number: int,
+    kind: SocketFrameKind,
+    op: str,
+    payload: dict[str, Any],
+    version: int = VERSION,
+    max_bytes: int = MAX_FRAME_BYTES,
 ) -> bytes:
     """Encode a frame as compact UTF-8 JSON, with the keys in sot-comm's order and a final line feed.
 
@@ -209,9 +223,9 @@ def _frame(line: bytes) -> Frame:
     op, payload = value.get("op"), value.get("payload")
     if type(version) is not int or version < 1:
         raise LineError("v is not a positive integer")
-    if not isinstance(kind, str) or kind not in KINDS:
+    if not isinstance(kind, str) or kind not in _KINDS:
         raise LineError("kind is not req, res or evt")
-    if number is None and kind == "evt":
+    if number is None and kind == SocketFrameKind.EVENT:
         number = 0
     if type(number) is not int or not 0 <= number <= MAX_ID:
         raise LineError("id is not an unsigned 64-bit integer")
@@ -221,4 +235,4 @@ def _frame(line: bytes) -> Frame:
         payload = {}
     if not isinstance(payload, dict):
         raise LineError("payload is not an object")
-    return Frame(number, kind, op, payload, version)
+    return Frame(number, _KINDS[kind], op, payload, version)

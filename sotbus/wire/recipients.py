@@ -4,6 +4,7 @@
 all the others would slow down these commands (docs/adr/0002-cold-start.md).
 """
 
+from sotbus.wire.activity import Activity
 from sotbus.wire.fields import Request, Result
 from sotbus.wire.link_states import QueryStatus
 from sotbus.wire.sending import Addressed, SessionStatus
@@ -36,7 +37,7 @@ class Listed(Addressed):
     project: str = ""
     was: str = ""
     harness: str = ""
-    state: str = ""
+    state: Activity | str = ""
     status: SessionStatus | None = None
     summary: str = ""
     topics: list[str] = []

@@ -3,6 +3,7 @@
 from typing import Any
 
 from sotbus.machine.text import ago, counted
+from sotbus.wire.activity import Activity
 from sotbus.wire.fields import Result
 from sotbus.wire.kinds import RecipientKind, Role
 from sotbus.wire.link_states import LinkCause, LinkState, LinkWay
@@ -80,7 +81,7 @@ class Hello(Result):
     ``clock`` is the present :class:`~sotbus.wire.deadline.Moment`, by which the caller converts deadlines.
     """
 
-    role: str = ""
+    role: Role | str = ""
     node: str = ""
     caller: str = ""
     version: str = ""
@@ -494,11 +495,12 @@ class Messages(Result):
 class InboxMessage(MessageData):
     """A message in the person's inbox. Its ``number`` never changes. ``notice`` has a notice's structured fields.
 
-    ``from_name`` is the sender as the feed shows it.
+    ``from_name`` is the sender as the feed shows it. ``anonymous`` is true if that sender has no mailbox for a reply.
     """
 
     number: int
     unread: bool
+    anonymous: bool = False
     from_name: str = ""
     notice: dict[str, Any] | None = None
 
@@ -684,7 +686,7 @@ class SessionRow(Result):
     kind: RecipientKind
     address: str
     box: str
-    state: str
+    state: Activity | str
     local: bool = False
     colleague: bool = False
     id: str = ""

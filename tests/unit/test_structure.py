@@ -4,6 +4,7 @@ import ast
 import graphlib
 import re
 import sys
+from collections import Counter
 
 import pytest
 from support.paths import ROOT
@@ -131,13 +132,6 @@ WORDS_OF_OTHERS = {
     "sotbus.wire.sot_comm_errors",
 }
 
-KNOWN_SEARCHES_OF_WORDS = {
-    "sotbus.folder.registry.reclaim": {"MAYBE_A_CLONE"},
-    "sotbus.links.name_hints": {"LIST_HINT"},  # a default that it may replace, and that may come from a peer
-    "sotbus.links.routing": {"LIST_HINT"},
-    "sotbus.supervision.overview_rows": {"BUSY"},
-}
-
 
 def is_sentence(node):
     return isinstance(node, ast.Constant) and isinstance(node.value, str) and bool(SENTENCE.search(node.value))
@@ -190,8 +184,7 @@ def test_nothing_decides_by_its_own_words():
         for node in ast.walk(tree):
             if isinstance(node, ast.ImportFrom):
                 constants |= {alias.name for alias in node.names} & defined.get(node.module, set())
-        uses = set(searches_of_words(tree, constants)) - KNOWN_SEARCHES_OF_WORDS.get(module, set())
-        found |= {(module, use) for use in uses}
+        found |= {(module, use) for use in searches_of_words(tree, constants)}
     assert found == set()
 
 
@@ -202,6 +195,13 @@ def test_the_enums_of_the_wire_are_not_compared_by_identity():
     assert "ReceiptState" in names
     identity = re.compile(rf"\bis (not )?({names})\.[A-Z]")
     assert {module for module, path in SOURCES.items() if identity.search(path.read_text())} == set()
+
+
+def test_only_the_documented_twins_share_a_class_name():
+    scripts = (*ROOT.glob("sotbus/**/*.js"), *ROOT.glob("plugins/*/sotbus_*/**/*.js"))
+    source = "\n".join(path.read_text() for path in (*SOURCES.values(), *scripts))
+    counts = Counter(re.findall(r"^class (\w+)", source, re.MULTILINE))
+    assert {name for name, count in counts.items() if count > 1} == {"Bus", "Mail", "Message"}
 
 
 PLATFORM_NAMES = re.compile(

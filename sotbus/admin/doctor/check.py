@@ -29,7 +29,8 @@ class Check:
 
     ``remedy`` is one sentence on how to fix the problem, or ``""``. An ok result with a remedy is a warning. ``name``
     and ``status`` (ok, fault or skipped) are stable, because programs read them. The runner fills in the name.
-    ``proved`` is false for a fault that is inconclusive, such as a timeout.
+    ``proved`` is false for a fault that is inconclusive, such as a timeout. ``down_peer`` names the node whose link
+    the text reports as down.
     """
 
     name: str
@@ -37,6 +38,7 @@ class Check:
     text: str
     remedy: str = ""
     proved: bool = True
+    down_peer: str = ""
 
 
 class NotChecked(Exception):
@@ -55,8 +57,8 @@ def ok(text: str) -> Check:
     return Check("", CheckStatus.OK, text)
 
 
-def fault(text: str, remedy: str) -> Check:
-    return Check("", CheckStatus.FAULT, text, remedy)
+def fault(text: str, remedy: str, *, down_peer: str = "") -> Check:
+    return Check("", CheckStatus.FAULT, text, remedy, down_peer=down_peer)
 
 
 def warning(text: str, remedy: str) -> Check:

@@ -152,6 +152,8 @@ class FeedNaming:
         mail = make_message(quotations.unquote(stored))
         data = InboxMessage(**as_data(mail, message.stamp()), number=number, unread=is_unread)
         data["from_name"] = self.format_sender(mail.stored)
+        if stored.origin.id == ANONYMOUS:
+            data["anonymous"] = True
         if mail.notice:
             data["notice"] = mail.notice
         return data

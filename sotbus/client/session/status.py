@@ -361,6 +361,8 @@ class Facts:
     """When it was last woken for that mail."""
     refusal: str = ""
     """The reason why the last attempt to wake it failed."""
+    was_refused_in_turn: bool = False
+    """Whether that reason is its running turn."""
     is_asking: bool = False
     """Whether it waits in ``ask``, and so reads the reply without a wake."""
 
@@ -412,6 +414,8 @@ class Status:
     """The reason why nothing can wake it. That is an obstacle only between turns."""
     delay: str = ""
     """The reason for not waking it now, apart from a pause; ``""`` if it may be woken."""
+    delaying_turn: Activity | str = Activity.NONE
+    """``WORKING`` or ``BLOCKED`` if that reason is its running turn."""
     recheck_at: float = NEVER
     """When ``delay`` may end without a change of its record, its entry or the agent program's file; 0: any time."""
 
@@ -518,7 +522,7 @@ def judge(facts: Facts, now: float, *, waits_for_wake: bool = True) -> Status:
     gets_watcher = facts.starts_watcher and (status.is_in_turn or now < facts.watcher_by)
     if not gets_watcher:
         status.unwakeable = facts.unwakeable
-    status.delay, status.recheck_at = _delay(facts, status, now)
+    _add_delay(status, facts, now)
     status.obstacle, status.since = _obstacle(facts, status, now, waits_for_wake=waits_for_wake)
     _explain_obstacle(status, facts)
     if facts.failure is not None and facts.retries:
@@ -633,7 +637,7 @@ def _add_next_attempt(status: Status, failure: TurnFailure, facts: Facts) -> Non
 def _person_wakes(facts: Facts, status: Status) -> bool | None:
     """Decide whether the person's mail, which passes pauses and failed turns, wakes a running session."""
     is_one_shot = facts.record is not None and not facts.record.interactive
-    waits_for_user = _has_dialog(facts, status.doing) or status.delay == IN_TURN[Activity.BLOCKED]
+    waits_for_user = _has_dialog(facts, status.doing) or status.delaying_turn == Activity.BLOCKED
     if is_one_shot or waits_for_user or facts.is_stopped or status.unwakeable:
         return False
     # Earlier mail has not woken it, for an unknown reason.
@@ -671,29 +675,34 @@ def _is_in_turn(facts: Facts) -> bool:
     return facts.record is not None and facts.record.turn.is_running
 
 
-def _delay(facts: Facts, status: Status, now: float) -> tuple[str, float]:
-    """Return the reason for not waking a running session now, and when that may end by itself."""
+def _add_delay(status: Status, facts: Facts, now: float) -> None:
+    """Add the reason for not waking a running session now, if there is one, and when that may end by itself."""
+
+    def delay(why: str, until: float, turn: str = Activity.NONE) -> None:
+        status.delay = why
+        status.recheck_at = until
+        status.delaying_turn = turn
+
     record, entry = facts.record, facts.entry
     if record is not None and not record.interactive:
-        return "non-interactive run", NEVER
-    if facts.is_stopped:
-        return Activity.SUSPENDED.value, 0.0
-    if status.sleeps_until and facts.can_end_sleep:
-        return "", NEVER
-    if facts.is_busy is not None:
+        delay("non-interactive run", NEVER)
+    elif facts.is_stopped:
+        delay(Activity.SUSPENDED.value, 0.0)
+    elif status.sleeps_until and facts.can_end_sleep:
+        return
+    elif facts.is_busy is not None:
         # An agent program counts background subagents as work, even though the main agent is at its prompt.
         only_subagents = record is not None and record.turn.activity == Activity.IDLE and bool(record.subagents.running)
         if facts.is_busy and not only_subagents:
-            return BUSY, NEVER if facts.own_file else 0.0
+            delay(BUSY, NEVER if facts.own_file else 0.0, Activity.WORKING)
     elif record is not None and record.turn.activity:
         if record.turn.is_running and now < record.turn.active_at + TURN_S:
-            return IN_TURN[record.turn.activity], record.turn.active_at + TURN_S
+            delay(IN_TURN[record.turn.activity], record.turn.active_at + TURN_S, record.turn.activity)
     elif entry is not None:
         if entry.state in IN_TURN and not (facts.is_shared and entry.status_at < stamp(now - TURN_S)):
-            return IN_TURN[entry.state], 0.0 if facts.is_shared else NEVER
-        if stamp(now - STOP_S) <= entry.stop_at <= stamp(now + 1):
-            return "finishing its turn", 0.0
-    return "", NEVER
+            delay(IN_TURN[entry.state], 0.0 if facts.is_shared else NEVER, entry.state)
+        elif stamp(now - STOP_S) <= entry.stop_at <= stamp(now + 1):
+            delay("finishing its turn", 0.0)
 
 
 def _has_dialog(facts: Facts, doing: str) -> bool:

@@ -90,6 +90,7 @@ class Delay:
     :param file: the agent program's file that it rests on, or ``""``.
     :param is_polled: whether it can end without a change that the node could see.
     :param is_busy: whether the cause is the session's own activity, so that its hooks should announce the mail.
+    :param is_in_turn: whether that activity is a running turn.
     """
 
     why: str
@@ -98,6 +99,7 @@ class Delay:
     file: str = ""
     is_polled: bool = False
     is_busy: bool = False
+    is_in_turn: bool = False
 
 
 @dataclass(frozen=True)
@@ -132,9 +134,15 @@ def decide(facts: WakeFacts) -> Decision:
     if facts.backlog_until:
         return Delay(NotWoken.BACKLOG, mail, until=facts.backlog_until)
     if status.delay:
-        until = status.recheck_at or math.inf
-        is_polled = not status.recheck_at
-        return Delay(status.delay, mail, until=until, file=facts.own_file, is_polled=is_polled, is_busy=True)
+        return Delay(
+            status.delay,
+            mail,
+            until=status.recheck_at or math.inf,
+            file=facts.own_file,
+            is_polled=not status.recheck_at,
+            is_busy=True,
+            is_in_turn=bool(status.delaying_turn),
+        )
     if _is_left_to_sotd(facts):
         return Delay(NotWoken.LEFT_TO_SOTD, mail, is_polled=True)
 

@@ -50,6 +50,7 @@ class Refusal(NamedTuple):
 
     since: float
     why: str
+    is_in_turn: bool = False  # the reason is the session's running turn
 
 
 def process_totals(process: ProcessId | None) -> dict[str, int]:
@@ -120,10 +121,10 @@ class WakeHistory:
         if self._last.pop(session, None) is not None:
             self._store.defer("DELETE FROM wakes WHERE session = ?", (session,))
 
-    def note_refusal(self, session: str, why: str, now: float) -> float:
+    def note_refusal(self, session: str, why: str, now: float, *, is_in_turn: bool = False) -> float:
         """Record why a session was not woken. Return for how many seconds its wakes have been refused."""
         earlier = self.refusals.get(session, Refusal(since=now, why=""))
-        self.refusals[session] = Refusal(earlier.since, why)
+        self.refusals[session] = Refusal(earlier.since, why, is_in_turn)
         if not earlier.why:
             self._unreported.add(session)
         return now - earlier.since

@@ -123,7 +123,7 @@ class Recorder:
                 self._history.clear_refusal(key)
                 return Retry(since=self._clock(), poll_s=SELDOM_S, until=result.due_at)
             case Delay():
-                self._history.note_refusal(key, result.why, self._clock())
+                self._history.note_refusal(key, result.why, self._clock(), is_in_turn=result.is_in_turn)
                 poll_s = SOON_S if result.is_polled else SELDOM_S
                 return self._retry_on_change(session, result.mail, poll_s=poll_s, until=result.until, file=result.file)
             case Completed():

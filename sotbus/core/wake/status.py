@@ -258,6 +258,7 @@ class MailFacts:
         """Add the wake loop's reason for not waking a session, if it has one."""
         refusal = self._history.refusals.get(wake_key(session))
         facts.refusal = refusal.why if refusal else ""
+        facts.was_refused_in_turn = refusal is not None and refusal.is_in_turn
 
     def add_unread(
         self, facts: Facts, session: RegisteredSession, agents: Mapping[str, Any], checks_mail: bool | None

@@ -31,9 +31,6 @@ class HolderState(StrEnum):
     UNPROVABLE = "unprovable"
 
 
-MAYBE_A_CLONE = "it may be another machine with the same host name and machine id"
-"""The reason that a holder from another boot cannot be proved dead on a shared mount."""
-
 NAME_BYTES = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._-")
 
 TEMP_PREFIX = ".registry.lock.tmp."
@@ -175,17 +172,29 @@ def check_holder(
     same_boot = known(record.boot) and record.boot == me.boot
     if same_boot and known(record.pidns) and record.pidns == me.pidns:
         return _state_here(record, start_of)
-    same_machine = known(record.machine) and record.machine == me.machine
-    same_name = known(record.name) and record.name == me.name
-    if same_machine and same_name and known(record.boot) and known(me.boot) and not same_boot:
+    if _is_other_boot(record, me):
         if not valid_pid(record.pid):
             return HolderState.UNPROVABLE, f"its pid {record.pid} is invalid"
         if not is_over():
-            return HolderState.UNPROVABLE, MAYBE_A_CLONE
+            return HolderState.UNPROVABLE, "it may be another machine with the same host name and machine id"
         return HolderState.DEAD, "its machine has rebooted since"
-    if not same_machine or not same_name:
+    if not _looks_like_this_machine(record, me):
         return HolderState.UNPROVABLE, "it is on another machine"
     return HolderState.UNPROVABLE, "it is in another pid namespace"
+
+
+def may_be_on_clone(record: Holder, me: Holder) -> bool:
+    """Check whether a holder that is ``UNPROVABLE`` is so only because it may run on a clone of this machine."""
+    return me.can_prove and _is_other_boot(record, me) and valid_pid(record.pid)
+
+
+def _looks_like_this_machine(record: Holder, me: Holder) -> bool:
+    same_id = known(record.machine) and record.machine == me.machine
+    return same_id and known(record.name) and record.name == me.name
+
+
+def _is_other_boot(record: Holder, me: Holder) -> bool:
+    return _looks_like_this_machine(record, me) and known(record.boot) and known(me.boot) and record.boot != me.boot
 
 
 def _state_here(record: Holder, start_of: Callable[[int], str | None]) -> tuple[HolderState, str]:

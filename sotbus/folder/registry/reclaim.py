@@ -14,12 +14,12 @@ from sotbus.errors import RegistryLockFailed
 from sotbus.folder.folder import touch_folder
 from sotbus.folder.lock.boots import REMEDY
 from sotbus.folder.lock.holder import (
-    MAYBE_A_CLONE,
     Holder,
     HolderState,
     check_holder,
     link_record,
     lock_age,
+    may_be_on_clone,
     parse,
     read_first_line,
 )
@@ -138,9 +138,10 @@ class Reclaim:
                 return LockObstacle(LockRemedy.HELD, UNFINISHED, holder, latest, is_unfinished=True)
             state, why = self._state_of_last(chain)
             if state != HolderState.DEAD:
+                may_be_clone = may_be_on_clone(latest, self._me)
                 if len(chain) == 1 and self._mount_doubt is not None:
                     why = self._mount_doubt
-                may_be_clone = why == MAYBE_A_CLONE
+                    may_be_clone = False
                 if len(chain) > 1:
                     described = f"{latest.name} pid {latest.pid}"
                     why = f"it is dead, but its reclaim by {described} did not finish: {why}"

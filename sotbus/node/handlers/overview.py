@@ -28,7 +28,7 @@ from sotbus.wire.kinds import RecipientKind, Role
 from sotbus.wire.link_states import QueryStatus
 from sotbus.wire.listing import Filter, ListStatus
 from sotbus.wire.peer_operations import NOT_LIVE
-from sotbus.wire.resolve.errors import NotFound, Unavailable, UnknownNode
+from sotbus.wire.resolve.errors import LIST_HINT, NotFound, Unavailable, UnknownNode
 from sotbus.wire.results import Event, HistoryPage, Overview, PastMessage
 
 if TYPE_CHECKING:
@@ -67,7 +67,6 @@ ALERT = "notice"
 ALERT_TEXTS = ("title", "summary", "text", "msg", "message", "body")
 """The keys of an alert's payload that hold human-readable text, which may begin with ``@``."""
 
-LIST_HINT = "run 'sotbus recipients' to list addresses"
 REMEDIES = {
     **dict.fromkeys(("not_here", "no_live_session", "not_found", "gone", "bad_handle"), LIST_HINT),
     "ambiguous": "send to one of the full addresses",

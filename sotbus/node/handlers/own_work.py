@@ -12,6 +12,7 @@ from sotbus.errors import SotbusError
 from sotbus.folder.registry.entry import age_s
 from sotbus.machine.text import counted
 from sotbus.node.handlers.dismissals import dismissal_name
+from sotbus.protocols import JobOutcome
 from sotbus.state.values import in_thread
 from sotbus.supervision.jobs.job import describe
 from sotbus.supervision.overview_remote import WORK_FIELDS
@@ -126,7 +127,8 @@ class OwnWork:
             state = states.get(job.notice) if job.recipient else NoticeState.UNDELIVERED
             if state in (NoticeState.PENDING, NoticeState.UNREAD, NoticeState.GONE, NoticeState.UNDELIVERED):
                 entry = describe(job)
-                how = ": ".join(filter(None, ("was lost" if entry.outcome == "unknown" else "failed", entry.result)))
+                ending = "was lost" if job.status.outcome is JobOutcome.UNKNOWN else "failed"
+                how = ": ".join(filter(None, (ending, entry.result)))
                 will_be_read = job.hears_more and state in (NoticeState.PENDING, NoticeState.UNREAD)
                 need = _job(job, JobCause.FAILED if will_be_read else JobCause.UNTOLD, how)
                 need["has_log"] = bool(entry.log)

@@ -29,8 +29,8 @@ from sotbus.state.values import in_thread
 from sotbus.wire.activity import Activity
 from sotbus.wire.address import AtHandle, Instance, Name, parse, parse_target
 from sotbus.wire.kinds import RecipientKind
-from sotbus.wire.resolve.errors import Ambiguous, NotFound
-from sotbus.wire.resolve.local import LIST_HINT, ResolvedTarget, resolve
+from sotbus.wire.resolve.errors import LIST_HINT, Ambiguous, NotFound
+from sotbus.wire.resolve.local import ResolvedTarget, resolve
 from sotbus.wire.show import SessionWords, Shown, Words
 
 if TYPE_CHECKING:

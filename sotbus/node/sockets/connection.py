@@ -23,7 +23,7 @@ from sotbus.protocols import NotSentError, OutcomeUnknownError
 from sotbus.state.standstill import Standstill, elapsed_s
 from sotbus.state.values import ANSWER_S, LINK_S, Caller, CallerKind
 from sotbus.wire.frame_lines import MAX_FRAME_BYTES, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, PROTOCOLS
-from sotbus.wire.frames import VERSION, Decoder, Frame, FrameError, encode
+from sotbus.wire.frames import VERSION, Decoder, Frame, FrameError, SocketFrameKind, encode
 from sotbus.wire.kinds import Role
 from sotbus.wire.operations import FileRequest, SendRequest, WaitRequest
 
@@ -147,19 +147,19 @@ class Connection:
                     greeting.deadline = math.inf
                     if self.is_link:
                         tasks.start_soon(self._wire.service.links.daemons.save)
-                elif frame.kind == "res":
+                elif frame.kind == SocketFrameKind.RESPONSE:
                     self._take_response(frame)
-                elif frame.kind == "req" and frame.op == "ping":
+                elif frame.kind == SocketFrameKind.REQUEST and frame.op == "ping":
                     self._has_pinged = True
                     await self._send(frame.response({"ok": True}))
-                elif frame.kind == "req":
+                elif frame.kind == SocketFrameKind.REQUEST:
                     await enter(self._request_slots)
                     tasks.start_soon(self._respond, frame, since)
             if framing_error:
                 self._wire.malformed += 1
                 self.why_closed = f"it sent an invalid {framing_error}"
                 event = {"error": framing_error, "code": "bad_frame"}
-                await self._send(encode(0, "evt", "error", event, self._version))
+                await self._send(encode(0, SocketFrameKind.EVENT, "error", event, self._version))
                 return
         self._read_all.set()
 
@@ -178,7 +178,7 @@ class Connection:
     async def _greet(self, frame: Frame) -> bool:
         """Answer the client's first frame, which must be a ``hello`` request. Return whether to read more."""
         plugin = frame.payload.get("transport") if self.process is None else None
-        if frame.kind != "req" or frame.op != "hello":
+        if frame.kind != SocketFrameKind.REQUEST or frame.op != "hello":
             refusal = ("the first request on a connection must be a hello", "hello_required")
         elif (protocol := frame.payload.get("protocol")) not in PROTOCOLS:
             known = " and ".join(map(str, PROTOCOLS))
@@ -282,7 +282,7 @@ class Connection:
         """
         self._next_id += 1
         number, over, responses = self._next_id, trio.Event(), list[dict[str, Any]]()
-        data = encode(number, "req", op, payload, self._version)
+        data = encode(number, SocketFrameKind.REQUEST, op, payload, self._version)
         with trio.move_on_after(WRITE_WAIT_S) as waiting:
             await enter(self._write_turn)
         if waiting.cancelled_caught:

@@ -8,6 +8,7 @@ from sotbus.bus.jobs.source import JobKind
 from sotbus.client.session.budget import PAUSE_REASONS
 from sotbus.client.session.states import PauseReason
 from sotbus.machine.text import bounded
+from sotbus.protocols import JobOutcome
 from sotbus.supervision.notify.digest import Alert, AlertKind, make_alert
 from sotbus.wire.activity import Activity
 from sotbus.wire.kinds import SenderKind
@@ -29,7 +30,11 @@ MAX_SUBJECT = 100
 EVENTS: dict[str, AlertKind] = {Activity.BLOCKED: AlertKind.BLOCKED, PauseReason.SPENT: AlertKind.PAUSED}
 """The causes of a stall that have their own kind of event."""
 
-OUTCOMES = {"succeeded": "succeeded", "failed": "failed", "cancelled": "was cancelled"}
+OUTCOMES = {
+    JobOutcome.SUCCEEDED.value: "succeeded",
+    JobOutcome.FAILED.value: "failed",
+    JobOutcome.CANCELLED.value: "was cancelled",
+}
 
 JOB_NEWS: dict[str, str] = {NoticeKind.JOB_LATE: "is taking longer than expected", NoticeKind.JOB_STUCK: "cannot start"}
 
@@ -87,16 +92,17 @@ def _event(kind: str, notice: Mapping[str, object], *, with_text: bool) -> tuple
     if kind == NoticeKind.JOB:
         return job, _job_end(notice)
     if kind == NoticeKind.JOB_SUMMARY:
-        counts = {outcome: notice.get(outcome) for outcome in (*OUTCOMES, "unknown")}
+        counts = {outcome: notice.get(outcome) for outcome in (*OUTCOMES, JobOutcome.UNKNOWN.value)}
         listed = ", ".join(f"{count} {word}" for word, count in counts.items() if count and isinstance(count, int))
         return job, f"submitted batch jobs ({listed})"
     return (job, JOB_NEWS[kind]) if kind in JOB_NEWS else None
 
 
 def _job_end(notice: Mapping[str, object]) -> str:
-    words = OUTCOMES.get(str(notice.get("outcome")), "ended with an unknown outcome")
-    if words == "failed":
-        if (state := notice.get("state")) and str(state).lower() != words:
+    outcome = str(notice.get("outcome"))
+    words = OUTCOMES.get(outcome, "ended with an unknown outcome")
+    if outcome == JobOutcome.FAILED.value:
+        if (state := notice.get("state")) and str(state).lower() != outcome:
             words += f" ({bounded(str(state))})"
         elif isinstance(number := notice.get("signal"), int):
             words += f" with signal {number}"

@@ -6,8 +6,25 @@ from collections.abc import Iterable
 
 from sotbus.errors import SotbusError
 
+LIST_HINT = "run 'sotbus recipients' to list addresses"
 
-class NotFound(SotbusError):
+
+class Unresolved(SotbusError):
+    """An error whose hint is ``generic_hint`` until a specific one is given. Better advice replaces only the former."""
+
+    generic_hint = ""
+    specific_hint = ""
+
+    @property
+    def hint(self) -> str:
+        return self.specific_hint or self.generic_hint
+
+    @hint.setter
+    def hint(self, text: str) -> None:
+        self.specific_hint = text
+
+
+class NotFound(Unresolved):
     """No recipient has that ID or name."""
 
     code = "not_found"
@@ -19,7 +36,7 @@ class Gone(SotbusError):
     code = "gone"
 
 
-class Unavailable(SotbusError):
+class Unavailable(Unresolved):
     """The recipient cannot be reached now, or cannot be found because some ``nodes`` could not be asked."""
 
     code = "unavailable"
@@ -49,3 +66,10 @@ class UnknownNode(SotbusError):
     """No node matches the part of the address after the ``@``."""
 
     code = "unknown_node"
+
+
+def unlisted(text: str) -> NotFound:
+    """Build the error for an unknown recipient, with the generic advice to list them."""
+    error = NotFound(text)
+    error.generic_hint = LIST_HINT
+    return error

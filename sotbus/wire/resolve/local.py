@@ -26,7 +26,7 @@ from sotbus.wire.resolve.directory import (
     RegisteredSession,
     children_named,
 )
-from sotbus.wire.resolve.errors import Ambiguous, Gone, NotFound, ServiceDown
+from sotbus.wire.resolve.errors import Ambiguous, Gone, NotFound, ServiceDown, unlisted
 
 
 class RankRule(StrEnum):
@@ -126,8 +126,6 @@ HERE, ANY_BOX = "", "*"
 MOVING = "the conversation is moving to another process, which will get the mail"
 
 NEXT_RUN = "it is not running; its next run gets the mail"
-
-LIST_HINT = "run 'sotbus recipients' to list addresses"
 
 
 @dataclass(frozen=True)
@@ -255,10 +253,7 @@ class _Search:
             )
         if not seen:
             self._note("seen before", "no")
-            raise NotFound(
-                f"unknown session {wanted}; it was never seen here, or has been inactive too long",
-                hint=LIST_HINT,
-            )
+            raise unlisted(f"unknown session {wanted}; it was never seen here, or has been inactive too long")
         last = seen[-1]
         if self._exact and self._has_next_run(last):
             self._note("seen before", "a script with its own self file")
@@ -385,7 +380,7 @@ class _Search:
             raise NotFound(
                 "an anonymous sender has no mailbox", hint="run 'sotbus reply ID TEXT' to reply to its message"
             )
-        raise NotFound(f"unknown recipient {bounded(text)}", hint=LIST_HINT)
+        raise unlisted(f"unknown recipient {bounded(text)}")
 
 
 LIKE_HEADER = re.compile(r"[\s\\]*to\s*=.*agent_id\s*=", re.IGNORECASE)

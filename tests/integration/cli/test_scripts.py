@@ -120,6 +120,17 @@ def test_own_mail_wakes_unless_it_is_plain(desk):
     assert [line["from"] != line["to"] for line in own] == [True] * 3  # so sot-comm's readers count them too
 
 
+def test_the_person_is_not_told_to_answer_an_anonymous_sender(bench):
+    nodes = bench.nodes
+    assert nodes.command("send", "--from", "ci", "human", "green").returncode == 0
+    read = nodes.command("human")
+    assert "green" in read.stdout
+    assert "to answer" not in read.stderr
+    logged = nodes.command("human", "--json", "log").stdout
+    assert "green" in logged
+    assert '"anonymous"' not in logged
+
+
 def test_from_names_an_anonymous_sender(bench):
     nodes, boss = bench.nodes, bench.agent()
     boss.join("boss")

@@ -10,6 +10,7 @@ from sotbus.client.session.autostart import start_hint
 from sotbus.errors import NeedsNode, Refused, SotbusError
 from sotbus.folder.registry.entry import age_s
 from sotbus.machine.text import counted
+from sotbus.protocols import JobOutcome
 from sotbus.state.store.store import FILE
 from sotbus.wire.message import shown
 from sotbus.wire.notices import NoticeState
@@ -78,7 +79,8 @@ def judge(listed: Sequence[Job], now_s: float) -> Check:
     problems = [(f"{_names(found)} cannot be followed: {why}", hint) for (why, hint), found in troubled.items()]
     for state, found in overdue.items():
         text, remedy = NOTICE_PROBLEMS[state]
-        reasons = list(dict.fromkeys(job.notice_detail for job in found if job.notice_detail and state != "unread"))
+        details = [] if state == NoticeState.UNREAD else [job.notice_detail for job in found]
+        reasons = list(dict.fromkeys(filter(None, details)))
         problems.append((f"the notice of {_names(found)} {text}{': ' * bool(reasons)}{some(reasons)}", remedy))
     if stuck := [job for job in listed if job.stuck]:
         reasons = list(dict.fromkeys(job.stuck for job in stuck))
@@ -93,7 +95,7 @@ def judge(listed: Sequence[Job], now_s: float) -> Check:
 
 
 def _is_overdue(job: Job, now_s: float) -> bool:
-    if job.dismissed or (job.notice == NoticeState.UNREAD and job.outcome == "cancelled"):
+    if job.dismissed or (job.notice == NoticeState.UNREAD and job.outcome == JobOutcome.CANCELLED.value):
         return False
     is_waiting = job.notice == NoticeState.PENDING or (job.notice == NoticeState.UNREAD and job.recipient_absent)
     return job.notice == NoticeState.UNDELIVERED or (is_waiting and (age_s(job.ended, now_s) or 0) >= OVERDUE_S)

@@ -60,7 +60,7 @@ def node(place: Place) -> Check:
     in_view = {peer.name for peer in place.peers if peer.in_view}
     down = [link for link in place.node.links if link.node in in_view and not link.up]
     if found.status == CheckStatus.FAULT:  # about one link, which must not hide the others
-        others = ", ".join(link.node for link in down if f" {link.node} " not in found.text)
+        others = ", ".join(link.node for link in down if link.node != found.down_peer)
         return fault(f"{found.text}; also down: {others}", found.remedy) if others else found
     if down:
         return _report_down(place, down)
@@ -183,7 +183,8 @@ def _check_running(place: Place) -> Check:
     if clash is not None:
         return fault(f"running (pid {view.pid}), link to {clash.node}: {clash.clash}", ROLES)
     if stuck := next((link for link in view.links if link.hint and not _is_colleague(place, link.node)), None):
-        return fault(f"running (pid {view.pid}), link to {stuck.node} down: {stuck.why}", stuck.hint)
+        text = f"running (pid {view.pid}), link to {stuck.node} down: {stuck.why}"
+        return fault(text, stuck.hint, down_peer=stuck.node)
     wrong = next((link for link in view.links if link.fault), None)
     if wrong is not None:
         return fault(f"running (pid {view.pid}), link to {wrong.node}: {wrong.fault}", LINKS)
@@ -273,14 +274,16 @@ def way_to_hub(place: Place) -> tuple[str, Check]:
         return "", fault(
             f"{down}: no transport plugin is configured",
             f'add "zmq" to extra_plugins in {where}, then restart the node',
+            down_peer=link.node,
         )
     if any(peer.name == link.node and peer.via for peer in place.peers):  # the transport has no remedy, and retries
         hint = "the link returns by itself once the two boxes can reach each other; 'sotbus held' lists what waits"
-        return "", fault(f"{down}: {link.why or 'reason unknown'}", hint)
+        return "", fault(f"{down}: {link.why or 'reason unknown'}", hint, down_peer=link.node)
     return "", fault(
         f"{down}: {link.why or 'reason unknown'}",
         f"check that the node {link.node} is running and trusts this one (run 'sotbus node' there), and that its "
         "address and key in this box's peers file are correct (run 'sotbus keys show' here)",
+        down_peer=link.node,
     )
 
 

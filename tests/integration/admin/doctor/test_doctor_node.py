@@ -27,7 +27,7 @@ from sotbus.admin.doctor.checks.node import AGAIN, SERVE
 from sotbus.admin.doctor.checks.node_view import NodeView
 from sotbus.admin.doctor.place import Place
 from sotbus.comm import Outbox, join
-from sotbus.config.peers import clash
+from sotbus.config.peers import Peer, clash
 from sotbus.errors import ConfigError
 from sotbus.folder.settings import NO_TOPOLOGY, Topology
 from sotbus.node.sockets.node_lock import NodeLock
@@ -220,6 +220,16 @@ def test_a_link_with_clashing_roles_is_a_fault(own: World, topology: Topology) -
     check = checked(place_of(own, topology, told(links=[link(), link("linked", clash=words)])))
     assert (check.status, check.text) == (CheckStatus.FAULT, f"running (pid 77), link to root.linked: {words}")
     assert "sotbus keys trust" in check.remedy
+
+
+def test_a_fault_about_one_link_lists_the_others_that_are_down(own: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    stuck = LinkStatus(link("linked", up=False, why="it has the key of root.guest too"), hint="renew it")
+    links = [stuck, link("guest", up=False)]
+    peers = [Peer("root", role, "0" * 40, role, same_user=True) for role in ("linked", "guest")]
+    monkeypatch.setattr(Place, "peers", peers)
+    monkeypatch.setattr(Peer, "in_view", True)
+    check = checked(place_of(own, HUB, told(links=links)))
+    assert check.text.endswith("link to root.linked down: it has the key of root.guest too; also down: root.guest")
 
 
 @pytest.mark.parametrize("topology", [LINKED, HUB])
