@@ -34,10 +34,12 @@ def count_read_errors() -> Counter[str]:
     met: Counter[str] = Counter()
     read_file = shared_files.read
 
-    def counted(path: str) -> bytes:
+    def counted(path: str, *, follow: bool = False) -> bytes:
+        if not path.endswith("/registry.json"):
+            return read_file(path, follow=follow)
         met["reads"] += 1
         try:
-            data = read_file(path)
+            data = read_file(path, follow=follow)
         except OSError as error:
             met[errno.errorcode.get(error.errno or 0, "?")] += 1
             raise

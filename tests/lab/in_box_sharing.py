@@ -246,7 +246,7 @@ class Session:
         """
         open_record = holder.open_record
 
-        def pausing(files: object, path: str) -> int:
+        def pausing(files: folder.SharedFiles, path: str) -> int:
             patcher.stop()
             fd = open_record(files, path)
             note("opened")

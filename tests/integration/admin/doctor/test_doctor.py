@@ -45,7 +45,7 @@ DOCS = ROOT / "docs" / "doctor.md"
 OTHER_MACHINE = "f" * 32
 HOLDS_AND_DIES = """
 import os, sys
-from sotbus.comm import Folder
+from sotbus.comm import Box, Folder
 from sotbus.folder.registry.lock import RegistryLock
 boot = open("/proc/sys/kernel/random/boot_id").read().strip()
 RegistryLock(Folder(sys.argv[1]), Box("vm", "vm", sys.argv[2], boot, sys.argv[3])).hold(5)

@@ -7,9 +7,12 @@ import pytest
 from sotbus.admin.link.folder_owner import obstacle
 from sotbus.folder.lock.gate import ManagerRecord
 from sotbus.machine.mounts import find_mount
+from sotbus.plugin.defaults import file_systems
 
 NFS = "22 21 0:40 / / rw - nfs4 filer:/home rw,vers=4.2\n"
-BOX = SimpleNamespace(declared_host="gpu", machine_id="mine", mount_of=lambda path: find_mount(path, NFS))
+BOX = SimpleNamespace(
+    declared_host="gpu", machine_id="mine", file_system_of=lambda path: file_systems.of_mount(find_mount(path, NFS))
+)
 
 
 @pytest.mark.parametrize(

@@ -21,7 +21,7 @@ from sotbus_zmq import frames, peer_state
 from sotbus_zmq.endpoint import Endpoint
 from sotbus_zmq.frames import FrameKind, Reason
 from sotbus_zmq.link import ZmqLink
-from sotbus_zmq.peer_state import ZmqPeer
+from sotbus_zmq.peer_state import DialState, ZmqPeer
 from sotbus_zmq.pump import Pump
 from sotbus_zmq.serving import Serving
 from sotbus_zmq.settings import ZmqSettings
@@ -393,7 +393,7 @@ async def test_a_request_does_not_wait_for_an_unanswered_dial_to_time_out(
 async def test_a_hanging_dial_to_a_peer_that_is_known_to_be_down_is_awaited_only_at_its_start(far, autojump_clock):
     state = ZmqPeer(far.peer(), 1)
     state.why = "no answer"
-    state.set_dialling(peer_state.CONNECTING)
+    state.set_dialling(DialState.CONNECTING)
     for _ in range(3):
         with pytest.raises(NotSentError):
             await state.link(trio.current_time() + NEVER_S)
