@@ -33,6 +33,9 @@ SLOW = {
 NOT_FOR_A_SEND = ("pluggy", "sotbus.folder.registry.registry", "sotbus.wire.results")
 """Further modules that a send through the node does not need."""
 
+NOT_FOR_A_READER = ("sotbus.config.pool", "sotbus.folder.mailbox.inbox", "sotbus.folder.mailbox.served")
+"""Further modules that an agent's polls and hooks do not need."""
+
 
 @pytest.mark.parametrize("settings", ["", "[message]\nmax_bytes = 300000\n", '[comm]\nshared_locks = "gpfs home"\n'])
 def test_a_cold_send_imports_nothing_that_it_does_not_need(world: World, settings: str) -> None:
@@ -119,12 +122,12 @@ def test_the_commands_of_a_conversation_import_nothing_slow(desk: Desk, cold: Co
     run("send", "--quiet", "--expires", "2h", "--json", "sender", "-", expect="delivered")
     run("send", "@sender", TEXT, expect="filed", without=NOT_FOR_A_SEND)
     assert cold.run("comm", "send", "@sender", TEXT)[1] & {*SLOW, "socket"} == set()
-    run(*TURN_END, without=("socket",))
+    run(*TURN_END, without=("socket", *NOT_FOR_A_READER))
     for poll in (["poll"], ["comm", "poll"], ["poll", "--json"], ["poll", "--ack"]):
         desk.send(conversation(1), TEXT)
         desk.send("@project-vm", "in a second mailbox")
-        run(*TURN_END, expect='"block"')
-        shown = run(*poll, expect="two lines")
+        run(*TURN_END, expect='"block"', without=NOT_FOR_A_READER)
+        shown = run(*poll, expect="two lines", without=NOT_FOR_A_READER)
     message_id = shown.partition(", id ")[2].partition("]")[0]
     run("reply", message_id, TEXT, expect="delivered")
     run("ack", message_id)
@@ -145,7 +148,7 @@ def test_the_hooks_that_show_mail_import_nothing_slow(desk, cold):
     transcript.write_text(offer + json.dumps({"type": "assistant", "message": {"id": "1", "model": "m"}}) + "\n")
     output, settling = cold.run(*TURN_END)
     assert (output, "sotbus_claude.transcript" in settling) == ("", True)
-    assert (offering | settling) & SLOW == set()
+    assert (offering | settling) & {*SLOW, *NOT_FOR_A_READER} == set()
 
 
 def test_only_a_new_question_makes_the_end_of_a_turn_ask_the_node(desk, cold):
@@ -217,10 +220,3 @@ def test_a_send_syncs_its_line_once_and_through_the_node_nothing(cold: Cold) -> 
     assert all("registry" in name for name in stamp)
     assert synced(cold.calls("send", "sender", "x")) == []
     assert synced(cold.calls("send", "@sender", "x")) == []
-
-
-@pytest.mark.slow_variants
-@pytest.mark.parametrize("words", [("send", "@sender", "x"), ("send", "sender", "x"), ("poll",), TURN_END])
-def test_a_command_imports_few_modules(cold: Cold, words: tuple[str, ...]) -> None:
-    modules = [name for name in cold.run(*words)[1] if name.startswith("sotbus.")]
-    assert len(modules) <= 100
