@@ -14,13 +14,13 @@ if ahead_s := float(os.environ.get("TEST_CLOCK_AHEAD_S", 0)):
     time.time = lambda real=time.time: real() + ahead_s
 
 from sotbus.cli.main import main
-from sotbus.comm import Box
 from sotbus.machine import runtime_folder, system
+from sotbus.plugin.defaults import DefaultBox
 
-read = Box.here
+read = DefaultBox.here
 
 
-def here(*arguments: object) -> Box:
+def here(*arguments: object) -> DefaultBox:
     box = read(*arguments)  # type: ignore[arg-type]
     box.mountinfo_path = os.environ["TEST_MOUNTINFO"]
     box.machine_id = os.environ.get("TEST_MACHINE_ID") or None
@@ -30,7 +30,7 @@ def here(*arguments: object) -> Box:
 def use_test_machine() -> None:
     runtime_folder.RUN_USER = os.environ["TEST_RUN_USER"]
     runtime_folder.TMP = os.environ["TEST_TMP"]
-    Box.here = here  # type: ignore[method-assign,assignment]
+    DefaultBox.here = here  # type: ignore[method-assign,assignment]
     if boot := os.environ.get("TEST_BOOT_ID"):
         system.boot_id = lambda: boot
     if "TEST_PATIENT" in os.environ:
