@@ -11,14 +11,16 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import cached_property
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from sotbus.errors import SotbusError
 from sotbus.folder.lock.flock import LockTimeoutError
-from sotbus.folder.protocols import LockManager
 from sotbus.machine.text import bounded
 from sotbus.plugin.error_text import flatten
 from sotbus.plugin.faults import Fault, PluginFaults, Report, kind_of
+
+if TYPE_CHECKING:
+    from sotbus.folder.protocols import LockManager
 
 Inner = TypeVar("Inner")
 Answer = TypeVar("Answer")
@@ -115,8 +117,10 @@ class _Naming:
             raise guard._failed(fault, self._subject, self._acts) from error if self._quote else None
 
 
-class GuardedLockManager(Guard[LockManager]):
+class GuardedLockManager(Guard["LockManager"]):
     """A wrapper of a plugin's :class:`LockManager` that turns its unexpected exceptions into PluginError."""
+
+    inner: LockManager
 
     @cached_property
     def identity(self) -> str:
