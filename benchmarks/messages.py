@@ -77,9 +77,8 @@ def receipts(base: Path) -> None:
     rows = ((own, "instance", "u", number, 0, own, re, "v", "n", "", "2026", "", "", "") for number, own, re in named)
     with index._transaction() as database:
         database.executemany(f"INSERT INTO messages VALUES ({', '.join('?' * 14)})", rows)
-    messages = MessageQueries(
-        Receipts(index, store, MuteLists(store, time.time), time.time, "n"), Fates(index, lambda _: True)
-    )
+    fates = Fates(index, sees_record=lambda _: True, is_paused=lambda _: False)
+    messages = MessageQueries(Receipts(index, store, MuteLists(store, time.time), time.time, "n"), fates)
     sender = claimed("v", "n")
     times = [timed(partial(messages.facts, sender, _id(1 + number * 997 % RECORDS))) for number in range(ROUNDS)]
     receipt = messages.facts(sender, _id(1))
