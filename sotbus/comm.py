@@ -9,8 +9,9 @@ from sotbus.client.session.join import join, leave
 from sotbus.client.session.outbox import Outbox
 from sotbus.folder.mailbox.inbox import Inbox
 from sotbus.folder.mailbox.reader import advance, look_at
-from sotbus.folder.settings import Settings, Topology
+from sotbus.folder.settings import Settings
 from sotbus.plugin.defaults import DefaultBox as Box
 from sotbus.plugin.defaults import DefaultFolder as Folder
+from sotbus.plugin.defaults import DefaultTopology as Topology
 
 __all__ = ["Box", "Client", "Folder", "Inbox", "Outbox", "Settings", "Topology", "advance", "join", "leave", "look_at"]

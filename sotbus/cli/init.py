@@ -168,7 +168,7 @@ def _write_record(client: Client) -> int:
         return output.report(error, "FAILED: ")
     own = gate.own_identity(folder, box)
     if done != gate.RecordOutcome.LEFT:
-        role = topology.described(own, box)
+        role = topology.described_on(own, box)
         output.answer(f"record   {folder.manager_record} ({done}{'; ' if role else ''}{role})")
         return 0
     hint = may = ""

@@ -150,7 +150,7 @@ class NodeKeyContext:
             return None
         mounts = box.mountinfo()
         identity = identity_of(find_mount(inboxes, mounts), box.machine_id or config.machine_id) if mounts else None
-        return Role.LINKED if topology.at(inboxes, box).is_linked(identity, box) else Role.GUEST
+        return Role.LINKED if topology.at(inboxes, box).is_linked_on(identity, box) else Role.GUEST
 
 
 def declare_keys(parser: Parser) -> None:

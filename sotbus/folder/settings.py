@@ -7,7 +7,7 @@ and a machine that mounts the folder is a *guest*. See "The lock manager" in the
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from sotbus.machine import system
@@ -86,12 +86,12 @@ class Topology:
     def at(self, folder: str, box: Box) -> Topology:
         """Return the topology for the comm folder at the path ``folder``.
 
-        :meth:`role` recognises a local disk by its lock manager. A Mac's lock manager does not name the file system, so
-        there the mount decides.
+        :meth:`role_on` recognises a local disk by its lock manager. A Mac's lock manager does not name the file
+        system, so there the mount decides.
         """
         if system.SHARES_FOLDERS or not self.configured or not box.file_system_of(folder).own_disk:
             return self
-        return Topology(self.hub, True, self.relayed)
+        return replace(self, own_folder=True)
 
     @property
     def configured(self) -> bool:
@@ -107,7 +107,7 @@ class Topology:
         """Check whether a host is the topology's hub, ignoring case."""
         return self.hub is not None and self.hub.lower() == declared_host.lower()
 
-    def role(self, identity: str | None, box: Box) -> str:
+    def role_on(self, identity: str | None, box: Box) -> str:
         """Return ``HUB`` if this machine owns the folder with its mailboxes, or ``GUEST`` if it mounts another's.
 
         The result is ``HUB`` if any of these holds: no hub (main machine) is configured; this machine is the configured
@@ -121,25 +121,25 @@ class Topology:
             return Role.HUB
         return Role.GUEST
 
-    def is_linked(self, identity: str | None, box: Box) -> bool:
+    def is_linked_on(self, identity: str | None, box: Box) -> bool:
         """Check whether this machine keeps its own mailboxes although another machine is configured as the main one.
 
         Such a machine exchanges mail with the main machine (the hub) over a link, instead of mounting its folder.
         """
-        return self.configured and not self.names(box.declared_host) and self.role(identity, box) == Role.HUB
+        return self.configured and not self.names(box.declared_host) and self.role_on(identity, box) == Role.HUB
 
-    def described(self, identity: str | None, box: Box) -> str:
-        """Describe this machine's role (see :meth:`role`) in words, for text that is shown to the user.
+    def described_on(self, identity: str | None, box: Box) -> str:
+        """Describe this machine's role (see :meth:`role_on`) in words, for text that is shown to the user.
 
         Return ``""`` if no main machine (hub) is configured.
         """
         if not self.configured:
             return ""
-        if self.role(identity, box) == Role.GUEST:
+        if self.role_on(identity, box) == Role.GUEST:
             if identity is None:
                 return f"this box counts as a guest of {self.hub_name}, because its mount is unknown"
             return f"this box is a guest of {self.hub_name}"
-        if self.is_linked(identity, box):
+        if self.is_linked_on(identity, box):
             return f"this box is the hub of its own folder, and a linked box of {self.hub_name}"
         return "this box is the folder's hub"
 

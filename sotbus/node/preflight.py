@@ -312,7 +312,7 @@ def _record(client: Client) -> Line:
         )
     if gate.allows(record, manager.identity):
         return Line("record", f"names this box's lock manager, {manager.identity}")
-    if client.topology.role(manager.identity, box) == Role.GUEST:
+    if client.topology.role_on(manager.identity, box) == Role.GUEST:
         return Line(
             "record", f"names another box's lock manager; this box ({manager.identity}) forwards mail to the hub"
         )
@@ -476,12 +476,12 @@ def _needs_hub(client: Client) -> str:
     manager = inbox_lock_manager(folder.inboxes, box)
     if manager is None:
         return ""  # its role depends on the folder's mount
-    if topology.is_linked(manager.identity, box):
+    if topology.is_linked_on(manager.identity, box):
         return "mail for sessions on other boxes cannot be forwarded"
     try:
         own = gate.allows(gate.read(folder), manager.identity)
     except OSError:
         own = False
-    if own or topology.role(manager.identity, box) != Role.GUEST:
+    if own or topology.role_on(manager.identity, box) != Role.GUEST:
         return ""
     return "every send through this guest's node will fail"

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 
 from sotbus.errors import FolderError
 from sotbus.folder.folder import Folder, SharedFiles
+from sotbus.folder.settings import Topology
 from sotbus.machine import PROC, processes, system
 from sotbus.machine.box import Box, read_host_names
 from sotbus.machine.file_systems import MOUNTINFO
@@ -95,6 +96,29 @@ class DefaultFolder(Folder):
                 hint="set HOME, or set SOT_COMM_HOME to the comm folder",
             )
         return cls(usual, trusted)
+
+
+class DefaultTopology(Topology):
+    """The configuration that says which machine (the hub) owns the comm folder; see :class:`Topology`.
+
+    These methods take a machine's ``declared_host``, and the ``identity`` that says how it locks the inboxes.
+    """
+
+    def role(self, identity: str | None, declared_host: str) -> str:
+        """Return ``hub`` if the machine owns the folder with its mailboxes, or ``guest`` if it mounts another's."""
+        return str(self.role_on(identity, _box_named(declared_host)))
+
+    def is_linked(self, identity: str | None, declared_host: str) -> bool:
+        """Check whether the machine keeps its own mailboxes although another machine is configured as the hub."""
+        return self.is_linked_on(identity, _box_named(declared_host))
+
+    def described(self, identity: str | None, declared_host: str) -> str:
+        """Describe the machine's role in words. Return ``""`` if no hub is configured."""
+        return self.described_on(identity, _box_named(declared_host))
+
+
+def _box_named(host: str) -> Box:
+    return DefaultBox(host, host, machine_id=None, boot_id=None)
 
 
 def stale_read_reason(mount: Mount | None) -> str | None:

@@ -132,7 +132,7 @@ class Place:
 
         It is ``HUB`` if this box owns the folder, and ``GUEST`` if it mounts the folder of another box.
         """
-        return self.topology.role(self.identity, self.box)
+        return self.topology.role_on(self.identity, self.box)
 
     @property
     def role_described(self) -> str:
@@ -140,7 +140,7 @@ class Place:
 
         It is ``""`` if the config has no ``[topology]`` settings. *Errors*: :class:`NotChecked`.
         """
-        described = self.topology.described(self.identity, self.box)
+        described = self.topology.described_on(self.identity, self.box)
         return described and f"; {described}"
 
     @cached_property

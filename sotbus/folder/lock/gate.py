@@ -106,7 +106,7 @@ def determine_role(folder: Folder, box: Box, topology: Topology) -> str:
 
     A remount can change the result.
     """
-    return topology.role(own_identity(folder, box), box)
+    return topology.role_on(own_identity(folder, box), box)
 
 
 def establish(folder: Folder, box: Box, *, replace: bool, topology: Topology = NO_TOPOLOGY) -> RecordOutcome:
@@ -122,7 +122,7 @@ def establish(folder: Folder, box: Box, *, replace: bool, topology: Topology = N
     another lock manager.
     """
     own = own_identity(folder, box)
-    if topology.role(own, box) == Role.GUEST:
+    if topology.role_on(own, box) == Role.GUEST:
         return RecordOutcome.LEFT
     has_own = own not in (None, NONE)
     try:
@@ -330,7 +330,7 @@ def writer_manager(folder: Folder, box: Box, topology: Topology) -> LockManager:
     """
     manager = inbox_lock_manager(folder.inboxes, box)
     own = manager.identity if manager is not None else None
-    role = topology.role(own, box)
+    role = topology.role_on(own, box)
     try:
         record = read(folder)
     except OSError as error:
@@ -359,7 +359,7 @@ def writer_manager(folder: Folder, box: Box, topology: Topology) -> LockManager:
 def _hub_reason(folder: Folder, box: Box, own: str | None, record: ManagerRecord | None, topology: Topology) -> str:
     """Explain why a command on the machine that owns the comm folder may not append to inboxes, and what to run."""
     if record is None and own not in (None, NONE):
-        described = topology.described(own, box)
+        described = topology.described_on(own, box)
         return f"no inbox lock record at {folder.manager_record}, and {described}; {mend(topology, Role.HUB)}"
     reason = refusal(folder, box, own, record, Role.HUB, topology)
     if explain(folder, box, own, record, topology):

@@ -137,7 +137,7 @@ class FolderView:
         own = manager.identity if manager is not None else None
         record = read(folder)
         may = manager is not None and allows(record, own)
-        role = topology.role(own, box)
+        role = topology.role_on(own, box)
         refused = "" if may else refusal(folder, box, own, record, role, topology)
         clone = clone_in(folder, box, own) if may else ""
         if clone:

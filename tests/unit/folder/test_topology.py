@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from support.world import LOCAL, MACHINE, NFS, World
 
+from sotbus import comm
 from sotbus.api import BoxFacts, FolderDelivery
 from sotbus.comm import Box
 from sotbus.config.loader import Config
@@ -35,10 +36,10 @@ def box_named(host: str) -> Box:
 @pytest.mark.parametrize("own_folder", [False, True])
 def test_without_a_topology_every_box_is_the_hub_whatever_its_mount(identity: str | None, own_folder: bool) -> None:
     alone = Topology(None, own_folder)
-    assert alone.role(identity, box_named("vm")) == Role.HUB
+    assert alone.role_on(identity, box_named("vm")) == Role.HUB
     assert not alone.configured
-    assert not alone.is_linked(identity, box_named("vm"))
-    assert alone.described(identity, box_named("vm")) == ""
+    assert not alone.is_linked_on(identity, box_named("vm"))
+    assert alone.described_on(identity, box_named("vm")) == ""
 
 
 @pytest.mark.spec("S65")
@@ -49,17 +50,17 @@ def test_the_box_that_the_topology_names_is_the_hub_whatever_its_mount_and_its_c
     named: str, host: str, identity: str | None
 ) -> None:
     topology = Topology(named)
-    assert topology.role(identity, box_named(host)) == Role.HUB
-    assert not topology.is_linked(identity, box_named(host))
-    assert topology.described(identity, box_named(host)) == "this box is the folder's hub"
+    assert topology.role_on(identity, box_named(host)) == Role.HUB
+    assert not topology.is_linked_on(identity, box_named(host))
+    assert topology.described_on(identity, box_named(host)) == "this box is the folder's hub"
 
 
 @pytest.mark.spec("S65")
 @pytest.mark.parametrize("topology", [Topology("far"), Topology(relayed=True), Topology("far", relayed=True)])
 @pytest.mark.parametrize("identity", ON_A_DISK)
 def test_a_box_whose_folder_is_on_its_own_disk_is_its_hub_and_a_linked_box(topology: Topology, identity: str) -> None:
-    assert topology.role(identity, box_named("vm")) == Role.HUB
-    assert topology.is_linked(identity, box_named("vm"))
+    assert topology.role_on(identity, box_named("vm")) == Role.HUB
+    assert topology.is_linked_on(identity, box_named("vm"))
 
 
 @pytest.mark.spec("S65")
@@ -68,16 +69,16 @@ def test_a_box_whose_folder_is_on_its_own_disk_is_its_hub_and_a_linked_box(topol
     "identity", [NFS, NONE_AT, "none", "ceph mon:/", "", None, "local", f"Local {MACHINE}", f" local {MACHINE}"]
 )
 def test_any_other_box_is_a_guest(topology: Topology, identity: str | None) -> None:
-    assert topology.role(identity, box_named("vm")) == Role.GUEST
-    assert not topology.is_linked(identity, box_named("vm"))
+    assert topology.role_on(identity, box_named("vm")) == Role.GUEST
+    assert not topology.is_linked_on(identity, box_named("vm"))
 
 
 @pytest.mark.parametrize("identity", IDENTITIES)
 def test_a_box_configured_to_own_its_folder_is_its_hub_on_any_mount(identity: str | None) -> None:
     topology = Topology("far", own_folder=True)
-    assert topology.role(identity, box_named("vm")) == Role.HUB
-    assert topology.is_linked(identity, box_named("vm"))
-    assert not topology.is_linked(identity, box_named("far"))
+    assert topology.role_on(identity, box_named("vm")) == Role.HUB
+    assert topology.is_linked_on(identity, box_named("vm"))
+    assert not topology.is_linked_on(identity, box_named("far"))
 
 
 @pytest.mark.parametrize(
@@ -86,12 +87,12 @@ def test_a_box_configured_to_own_its_folder_is_its_hub_on_any_mount(identity: st
 )
 def test_another_name_is_another_box(named: str, host: str) -> None:
     assert not Topology(named).names(host)
-    assert Topology(named).role(NFS, box_named(host)) == Role.GUEST
+    assert Topology(named).role_on(NFS, box_named(host)) == Role.GUEST
 
 
 def test_an_empty_hub_or_host_name_never_matches() -> None:
     assert not Topology("").configured
-    assert Topology("", relayed=True).role(NFS, box_named("")) == Role.GUEST
+    assert Topology("", relayed=True).role_on(NFS, box_named("")) == Role.GUEST
 
 
 # Where it comes from
@@ -130,7 +131,7 @@ def test_a_named_hub_or_an_endpoint_is_a_topology(
     ],
 )
 def test_the_role_description_includes_the_hub_name(topology: Topology, identity: str | None, said: str) -> None:
-    assert topology.described(identity, box_named("vm")) == said
+    assert topology.described_on(identity, box_named("vm")) == said
 
 
 # The hub's name in the config is a host's name
@@ -172,3 +173,10 @@ def test_a_ready_made_delivery_stands_in_for_the_hub_only_where_no_topology_is_g
         with pytest.raises(FilingFailed):
             delivery.manager()
     assert os.path.exists(world.folder.manager_record) is made
+
+
+def test_a_program_asks_for_a_role_by_the_host_name():
+    topology = comm.Topology.of({}, "far")
+    assert [topology.role(NFS, "vm"), topology.role(NFS, "far"), topology.role(LOCAL, "vm")] == ["guest", "hub", "hub"]
+    assert topology.is_linked(LOCAL, "vm")
+    assert topology.described(NFS, "vm") == "this box is a guest of far"

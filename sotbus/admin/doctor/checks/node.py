@@ -310,7 +310,7 @@ def files_itself(place: Place) -> bool:
 
 
 def _is_linked(place: Place) -> bool:
-    return place.topology.is_linked(place.identity, place.box)
+    return place.topology.is_linked_on(place.identity, place.box)
 
 
 def _listens(place: Place) -> bool:

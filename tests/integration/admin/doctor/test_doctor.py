@@ -523,7 +523,7 @@ def test_a_guest_is_never_told_to_write_a_record_that_its_own_machine_once_wrote
 def test_a_hub_is_told_to_renew_its_record_or_to_begin_another(seeded: World, topology: Topology) -> None:
     check = differing(seeded, f"nfs4 srv:/x\n{MACHINE}\n", topology)
     assert "this machine's lock manager before a remount" in check.text
-    assert topology.described(f"local {MACHINE}", box_named("vm")) in check.text
+    assert topology.described_on(f"local {MACHINE}", box_named("vm")) in check.text
     assert check.remedy == RUN
     check = differing(seeded, f"nfs4 srv:/x\n{OTHER_MACHINE}\n", topology)
     assert check.remedy == f"stop every daemon that uses the folder, rm {seeded.folder.manager_record}; then {RUN}"
