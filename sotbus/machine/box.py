@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from dataclasses import KW_ONLY, dataclass, field
+from dataclasses import KW_ONLY, dataclass
 from typing import TYPE_CHECKING, Any, Protocol
 
 from sotbus.machine import PROC, system
@@ -72,14 +72,16 @@ class Box:
     proc: str = PROC
     _: KW_ONLY
     plugins: DefaultPlugins
-    file_systems: FileSystemTable = field(init=False)
-    harnesses: HarnessTable = field(init=False)
     lock_managers: Sequence[Callable[[Mount | None, str | None], Any]] | None = None
     shared_locks: str | None = None
 
-    def __post_init__(self) -> None:
-        self.file_systems = self.plugins.file_systems
-        self.harnesses = self.plugins.harnesses
+    @property
+    def file_systems(self) -> FileSystemTable:
+        return self.plugins.file_systems
+
+    @property
+    def harnesses(self) -> HarnessTable:
+        return self.plugins.harnesses
 
     def __repr__(self) -> str:
         return f"<Box {self.declared_host} machine={self.machine_id or UNKNOWN}>"

@@ -27,6 +27,8 @@ RECENT_FOLDERS = 64
 class DefaultDescriptions(Protocol):
     """The default plugins' descriptions of file systems."""
 
+    file_systems: FileSystemTable
+
     def describe_file_systems(self) -> Iterator[FileSystem]:
         """Yield the descriptions. A plugin is loaded only when the search gets to it."""
 
@@ -44,6 +46,10 @@ class FileSystemTable:
         self._by_lock_name: dict[str, FileSystem] = {}
         self._device_types: dict[int, str] = {}
         self._recent: dict[str, tuple[FileSystem, float]] = {}
+
+    def __reduce__(self) -> tuple[object, ...]:
+        """Pickle the table as a reference, so that a worker process uses its own."""
+        return getattr, (self._defaults, "file_systems")
 
     def register(self, plugin: str, kinds: Sequence[FileSystem]) -> None:
         """Register the file system descriptions of a plugin that is no default one."""

@@ -162,11 +162,15 @@ class ProcessPlugins:
     """
 
     def __init__(self) -> None:
-        self.file_systems = FileSystemTable(self)
-        self.harnesses = HarnessTable(lambda: self._find_catalog().harnesses())
+        self.file_systems: FileSystemTable = FileSystemTable(self)
+        self.harnesses: HarnessTable = HarnessTable(lambda: self._find_catalog().harnesses())
         self._catalog: Catalog | None = None
         self._descriptions: dict[str, list[FileSystem]] = {}
         self._appenders: Sequence[Appender] = ()
+
+    def __reduce__(self) -> str:
+        """Pickle the plugins as a reference, so that a ``Box`` or a ``Folder`` can go to a worker process."""
+        return "DEFAULTS"
 
     def use_index(self, index: Index) -> None:
         """Find the plugins in an index that was just read, unless they have been found already."""
