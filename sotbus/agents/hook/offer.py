@@ -11,11 +11,8 @@ import os
 import time
 from typing import TYPE_CHECKING, NamedTuple
 
-from sotbus.agents.hook import frame
 from sotbus.agents.hook.presence import Presence
-from sotbus.client.nicknames import Nicknames
 from sotbus.client.session.mail import in_order, line_counts, own_mailboxes
-from sotbus.client.session.questions import add_questions
 from sotbus.client.session.record import OwnRecordEditor, load_own_record
 from sotbus.folder.mailbox import reader
 from sotbus.folder.mailbox.cursor import cksum
@@ -71,6 +68,11 @@ def make_offer(
 
     *Errors*: SotbusError, OSError.
     """
+    # A hook that only settles an offer does not need these.
+    from sotbus.agents.hook import frame
+    from sotbus.client.nicknames import Nicknames
+    from sotbus.client.session.questions import add_questions
+
     size = sum(seen.new_bytes for seen in snapshots)
     if not client.settings.wake_text or size > MAX_READ_BYTES:
         return Offer()

@@ -7,16 +7,12 @@ Every command imports this module. So the classes have no generated ``__eq__`` o
 time that it takes to create them. Compare records by :meth:`~sotbus.client.session.record.Record.flatten`.
 """
 
-from __future__ import annotations
-
+from collections.abc import Collection, Container, Iterable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import Self
 
 from sotbus.client.session.states import FailureKind, OwnRetry, PauseReason
 from sotbus.wire.activity import Activity
-
-if TYPE_CHECKING:
-    from collections.abc import Collection, Container, Iterable
 
 MAX_NAME = 256
 """Maximum number of a name's characters that a record stores. A label is shorter."""
@@ -56,11 +52,11 @@ class Lineage:
         else:
             self.follows = []
 
-    def follow(self, instance: str, earlier: Lineage) -> None:
+    def follow(self, instance: str, earlier: Self) -> None:
         """Note that this conversation replaces the one with this ID and lineage."""
         self.follows = [*earlier.follows, instance][-MAX_PREDECESSORS:]
 
-    def follow_as_copy(self, instance: str, earlier: Lineage) -> None:
+    def follow_as_copy(self, instance: str, earlier: Self) -> None:
         """Note that this conversation replaces the one with this ID and lineage, and is a copy of it."""
         self.follow(instance, earlier)
         self.copy_of = instance
