@@ -11,7 +11,7 @@ from sotbus.config import peers_edit
 from sotbus.config.key_file import KeyPair, create
 from sotbus.config.peers import Peer
 from sotbus.plugin.defaults import shared_files
-from support.agents import Agent
+from support.agents import OWN, Agent
 from support.node_world import NodeProcess, NodeWorld
 from support.world import until
 from support.zmq_ends import reserved
@@ -137,8 +137,14 @@ class Member(Agent):
         return self.json("send", *options, to, text)
 
     def mail(self) -> list[dict[str, Any]]:
-        """Its new lines."""
+        """Its new lines, as far as they fit an agent's page."""
         return [json.loads(line) for line in self.ok("poll", "--json").splitlines()]
+
+    def all_mail(self) -> list[dict[str, Any]]:
+        """All of its new lines. Output to a file has no pages, but the shell makes this slower."""
+        status, _, errors = self.command("sh", "-c", '"$@" >mail.json', "sh", *OWN, "poll", "--json")
+        assert status == 0, errors
+        return [json.loads(line) for line in (self.folder / "mail.json").read_text().splitlines()]
 
 
 def converse(asker, to, responder):

@@ -120,7 +120,7 @@ def test_mail_shows_the_readers_nickname_as_it_is_now_and_stores_the_name(pair):
     a, b = pair
     sender, reader = a.agent("sender"), b.agent("reader")
     sender.send(reader.address, "hello")
-    assert reader.ok("poll").endswith(f"[sender · {sender.id}@anns] hello")
+    assert f"[sender · {sender.id}@anns] hello\n" in reader.ok("poll")
     assert reader.send(f"sender · {sender.id}@anns")["to"]["address"] == sender.address
     b.trust(a, nickname="other")
     assert reader.ok("log", "--from", f"{sender.id}@other").endswith(f"[sender · {sender.id}@other] hello")

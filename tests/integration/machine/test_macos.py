@@ -158,7 +158,7 @@ def test_after_a_failed_self_test_setup_installs_working_hooks_and_no_node(mac, 
         assert expected in output, output
     mac.write("input", json.dumps({"session_id": "other"}))
     assert "You are cx " in job("SOT_COMM_NAME=cx sotbus hook start --harness codex <input; :", "codex")
-    assert not mac.state.exists()
+    assert [path.name for path in mac.state.iterdir()] == ["restrictions"]  # from the hooks; no node has run
 
 
 def test_spawn_and_despawn(mac):

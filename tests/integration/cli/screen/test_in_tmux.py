@@ -124,7 +124,7 @@ def test_a_paste_is_one_text_that_is_sent_at_enter(terminal, options):
         terminal.shows("↵▏")
         assert api.mail() == []
         terminal.press("Enter", "delivered ->")
-        assert [line["msg"] for line in api.mail()] == [sent]
+        assert [line["msg"] for line in api.all_mail()] == [sent]
 
 
 @pytest.mark.slow

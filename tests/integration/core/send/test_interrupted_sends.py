@@ -177,7 +177,7 @@ class Star:
                     reader.end()
                 [(host, _, reply)] = self.copies(f"re: {message.text}")
                 assert (host, reply["sotbus"]["re"]) == (message.host, line["sotbus"]["id"])
-                assert reply in self.agents[host].mail()
+                assert reply in self.agents[host].all_mail()
 
 
 def peers_of(site):

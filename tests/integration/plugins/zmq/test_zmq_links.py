@@ -115,7 +115,7 @@ async def main():
     with reserved() as address:
         far, near = Node("bob", "far", listens=address), Node("ann", "near")
         with process(far, near.peer()) as other:
-            transport = near.to(far.peer(), settings=Settings())
+            transport = near.to(far.peer(), settings=ZmqSettings())
             async with serving(transport) as own:
                 await until_up(own, far.name)
                 os.kill(other.pid, signal.SIGSTOP)

@@ -320,7 +320,7 @@ def test_a_backlog_longer_than_the_rate_limit_arrives_whole(federation):
     desk, laptop = linked(federation, far_config="[limits]\nsender_per_min = 60\n")
     reader, sent = hold_backlog(desk, laptop, 62)
     until_drained(desk)
-    assert texts(reader) == sent
+    assert [line["msg"] for line in reader.all_mail()] == sent
 
 
 @pytest.mark.promise("held mail")
