@@ -4,7 +4,7 @@ from enum import StrEnum
 
 
 class Activity(StrEnum):
-    """What a recipient is doing. A session's hooks report only ``IDLE``, ``WORKING`` and ``BLOCKED``.
+    """A recipient's current activity. A session's hooks report only ``IDLE``, ``WORKING`` and ``BLOCKED``.
 
     A value from a file or from another node may be a plain string, so compare with ``==``, not with ``is``.
     """

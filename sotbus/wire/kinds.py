@@ -30,7 +30,7 @@ class SenderKind(StrEnum):
 
 
 class Proof(StrEnum):
-    """What a node knows about a sender beyond its kind and ID."""
+    """The evidence that a node has about a sender, beyond its kind and ID."""
 
     NONE = ""
     SESSION = "session"  # a subagent that its session has named

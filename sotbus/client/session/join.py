@@ -701,7 +701,7 @@ def _write_identity(client: Client, identity: SelfFile) -> None:
 
 
 class LeaveOutcome(StrEnum):
-    """What :func:`leave` has done with a handle's registry entry."""
+    """The effect of :func:`leave` on a handle's registry entry."""
 
     REMOVED = "removed"
     OTHERS_HANDLE = "another's"  # another session has taken the handle, so the entry is kept
