@@ -116,7 +116,10 @@ def judge(boxes: Boxes, certified: Collection[str] = ()) -> list[BoxVerdict]:
     here = _reported(BoxVerdict(own.node), own)
     verdicts = [here, *(_contacted(contact, own.node, own, has_several) for contact in others)]
     if hub is None:
-        here.role = Role.HUB if spokes else Role.PEER if others else SINGLE
+        if spokes:
+            here.role = Role.HUB
+        else:
+            here.role = Role.PEER if others else SINGLE
         here.transport, here.replies = _transports(spokes or others), _any_replies(verdicts[1:])
         _check_filing(here, own, None)
     else:

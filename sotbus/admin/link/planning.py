@@ -168,7 +168,12 @@ def plan(
         )
 
     def change(box: LinkFacts, other: LinkFacts) -> Change:
-        role = Role.PEER if hub is None else Role.HUB if other is hub else Role.GUEST if same_folder else Role.LINKED
+        if hub is None:
+            role = Role.PEER
+        elif other is hub:
+            role = Role.HUB
+        else:
+            role = Role.GUEST if same_folder else Role.LINKED
         own_options = options if box is first else replace(options, allow=None)
         entry = _entry(box, other, role, own_options, same_user=not is_foreign, transport=transport)
         if other is listener or (transport and other.name in routes):

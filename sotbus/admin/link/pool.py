@@ -243,7 +243,8 @@ def connect(node: NodeControl, first: str, listen: str) -> None:
 def write_card(node: NodeControl) -> None:
     """Publish this host's key and address to the other hosts. *Errors*: SotbusError, OSError."""
     host, folder = node.box.declared_host, config_folder()
-    own, role = OwnNode.of(node.config, host), Role.HUB if node.client.topology.names(host) else Role.GUEST
+    own = OwnNode.of(node.config, host)
+    role = Role.HUB if node.client.topology.names(host) else Role.GUEST
     key = key_file.load_key_pair(key_path(node.config.node_key_file, folder, host)).public
     address = None
     if role == Role.HUB:

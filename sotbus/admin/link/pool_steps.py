@@ -39,7 +39,8 @@ def install(
     :param pattern: the pool's hosts; None keeps the current ones, and ``""`` ends the pool.
     :param clusters: see :func:`sotbus.admin.setup.node_steps.install`. Only the first host of a pool can change them.
     """
-    host, old = node.box.declared_host, read_pool(shared_files, hosts.config_folder()) if pattern != "" else None
+    host = node.box.declared_host
+    old = read_pool(shared_files, hosts.config_folder()) if pattern != "" else None
     if pattern == "":
         remove(plan, node)
     elif pattern is None and old and _uses_own_config(host):
@@ -88,7 +89,8 @@ def recall_choices(node: NodeControl) -> None:
 
 def is_guest(node: NodeControl, pattern: str | None) -> bool:
     """Return whether setup will make this host a guest of the pool's first host. *Errors*: ConfigError."""
-    host, pool = node.box.declared_host, read_pool(shared_files, hosts.config_folder()) if pattern != "" else None
+    host = node.box.declared_host
+    pool = read_pool(shared_files, hosts.config_folder()) if pattern != "" else None
     return bool(pool and pool.first != host and _uses_own_config(host) and matches(pattern or pool.hosts, host))
 
 

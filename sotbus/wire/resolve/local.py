@@ -72,13 +72,17 @@ def _rule(wanted: Instance | Name, claim: Claim) -> RankRule | None:
     recipient = claim.recipient
     if isinstance(wanted, Instance):
         if recipient == wanted:
-            return RankRule.LIVE if claim.live else RankRule.PARKED if claim.parked else None
+            if claim.live:
+                return RankRule.LIVE
+            return RankRule.PARKED if claim.parked else None
         is_fork = isinstance(recipient, Instance) and recipient.uuid == wanted.uuid and wanted.fork == 1
         return RankRule.FORKS if is_fork and claim.live else None
     if claim.kind == RecipientKind.SERVICE and str(recipient).lower() == wanted.text.lower():
         return RankRule.BY_SERVICE
     if claim.kind == RecipientKind.HANDLE and recipient == wanted:
-        return RankRule.LIVE_HANDLE if claim.live else RankRule.PARKED_HANDLE if claim.parked else RankRule.ENDED_HANDLE
+        if claim.live:
+            return RankRule.LIVE_HANDLE
+        return RankRule.PARKED_HANDLE if claim.parked else RankRule.ENDED_HANDLE
     return (
         RankRule.BY_LABEL
         if claim.kind == RecipientKind.INSTANCE and claim.label == wanted.text and claim.live
