@@ -5,8 +5,6 @@ and help text, and ``run_NAME(given)`` acts. Parsing, ``--help``, shell completi
 the table and the declarations. ``sotbus --help`` needs only the table, and a command imports only its own module.
 """
 
-from __future__ import annotations
-
 from argparse import Namespace
 from collections.abc import Iterable
 from enum import StrEnum

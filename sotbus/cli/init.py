@@ -18,7 +18,7 @@ from sotbus.config import editing
 from sotbus.config import loader as configuration
 from sotbus.errors import BadRequest, ConfigError, FilingFailed, FolderError
 from sotbus.folder.folder import create_file, make_folder, make_folders, remove_quietly, write_whole
-from sotbus.folder.lock import declared, gate
+from sotbus.folder.lock import declared, gate, manager_record
 from sotbus.machine import installation, system
 from sotbus.machine.box import host_problem
 from sotbus.machine.files import first_line, is_there
@@ -173,12 +173,12 @@ def _write_record(client: Client) -> int:
         return 0
     hint = may = ""
     try:
-        record = gate.read(folder)
+        record = manager_record.read(folder)
     except OSError as error:
         remedy = gate.mend(topology, Role.GUEST, "inspect the file")
         hint = f"{folder.manager_record} cannot be read: {error.strerror or error}; {remedy}"
     else:
-        if gate.allows(record, own):
+        if manager_record.allows(record, own):
             may = "; this box can file mail directly"
         elif record and _is_linked_with_hub(client):
             may = ", whose node files this box's mail"

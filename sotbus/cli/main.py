@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 from sotbus.cli import commands, context, output
 from sotbus.cli.commands import Command, Group
 from sotbus.cli.message_text import check_first_word
-from sotbus.cli.piped_input import check_no_input
 from sotbus.cli.watchdog import interrupts, watchdog
 from sotbus.errors import FolderError, InboxBusy, SotbusError
 from sotbus.machine import system
@@ -85,7 +84,10 @@ def _run(command: Command, given: Namespace, box: Box | None) -> int:
         if before["SOT_SOCKET"] and manages_node and _is_served_by_sotd(before["SOT_SOCKET"]):
             del os.environ["SOT_SOCKET"]
         check_first_word(given)
-        check_no_input(given)
+        if command.has_text:
+            from sotbus.cli.piped_input import check_no_input
+
+            check_no_input(given)
         run = getattr(import_module(f"sotbus.cli.{given.module}"), f"run_{command.name}")
         if not command.is_brief or given.module != command.module:  # a message to many has its own module
             gc.enable()

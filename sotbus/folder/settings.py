@@ -4,22 +4,16 @@ The topology says which machine owns the comm folder, where the registry and the
 and a machine that mounts the folder is a *guest*. See "The lock manager" in the sot-comm specification.
 """
 
-from __future__ import annotations
-
 import os
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from sotbus.machine import system
+from sotbus.machine.box import Box
 from sotbus.wire.kinds import Role
 from sotbus.wire.label import HUMAN
 from sotbus.wire.message import MAX_TEXT_BYTES
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from sotbus.machine.box import Box
-
 
 COMMON_LEAF = "config.toml"
 """The name of the common config file, which every box that shares this home reads."""
@@ -79,11 +73,11 @@ class Topology:
         self.hub = self.hub or None
 
     @classmethod
-    def of(cls, environ: Mapping[str, str], hub: str | None = None, own_folder: bool = False) -> Topology:
+    def of(cls, environ: Mapping[str, str], hub: str | None = None, own_folder: bool = False) -> "Topology":
         """Build the topology from the config's values and the environment."""
         return cls(hub, own_folder, bool(environ.get(ENDPOINT)))
 
-    def at(self, folder: str, box: Box) -> Topology:
+    def at(self, folder: str, box: Box) -> "Topology":
         """Return the topology for the comm folder at the path ``folder``.
 
         :meth:`role_on` recognises a local disk by its lock manager. A Mac's lock manager does not name the file
@@ -202,7 +196,7 @@ class Settings:
     peer_roles: Callable[[], list[str]] = list
 
     @classmethod
-    def of(cls, environ: Mapping[str, str], max_text_bytes: int = MAX_TEXT_BYTES, **configured: Any) -> Settings:
+    def of(cls, environ: Mapping[str, str], max_text_bytes: int = MAX_TEXT_BYTES, **configured: Any) -> "Settings":
         """Build the settings. Environment variables override the configured values, which override the defaults.
 
         :param configured: as for the constructor; None for a value that is not configured.

@@ -1,18 +1,14 @@
 """The identity of this machine: host names, machine ID and boot ID. They are read once and never guessed."""
 
-from __future__ import annotations
-
 import os
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from sotbus.machine import PROC, system
 from sotbus.machine.file_systems import MOUNTINFO, FileSystemTable
 from sotbus.machine.harnesses import HarnessTable
 from sotbus.machine.mounts import FileSystem, Mount, find_mount
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
 
 UNKNOWN = "-"
 """The placeholder that a lock file has in place of a value, such as a machine ID, that could not be read.

@@ -5,15 +5,11 @@ if the config omits the plugins. Otherwise their processes would no longer be re
 change identity. The table is filled from a cache, so most commands import no plugin.
 """
 
-from __future__ import annotations
-
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from sotbus.machine.output_limits import OutputLimits
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
 
 INTERPRETERS = ("node", "python", "bun")
 """Interpreters that may run an agent program as a script."""
@@ -50,7 +46,7 @@ class HarnessKind:
     _harness: Any = field(default=None, init=False)
 
     @classmethod
-    def from_row(cls, row: Mapping[str, Any], load: Callable[[], Any]) -> HarnessKind:
+    def from_row(cls, row: Mapping[str, Any], load: Callable[[], Any]) -> "HarnessKind":
         """Build it from the result of :func:`describe_harness`, which may also have the ``plugin``'s name."""
         return cls(
             name=row["name"],
@@ -83,7 +79,7 @@ class HarnessKind:
     def runs_in(self, argv: Sequence[str]) -> bool:
         return self.runs(Program(argv))
 
-    def runs(self, program: Program) -> bool:
+    def runs(self, program: "Program") -> bool:
         if self.programs and not program.is_one_of(self.programs, self.packages):
             return False
         return bool(self.harness.runs_in(program.argv) if self.has_own_test else self.programs)

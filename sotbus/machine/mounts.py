@@ -4,16 +4,11 @@ The core knows no file system by name: plugins describe each kind with a :class:
 :mod:`sotbus.machine.file_systems` keeps those descriptions.
 """
 
-from __future__ import annotations
-
 import os
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from sotbus.machine import system
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
 
 
 @dataclass(eq=False)

@@ -5,8 +5,6 @@ plugin states its :class:`OutputLimits`, and everything that shows mail to an ag
 those.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 SMALLEST_BYTES = 8192

@@ -1,15 +1,11 @@
 """Process information: start times, parents, and the agent programs among a process's ancestors."""
 
-from __future__ import annotations
-
 import os
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Mapping
+from typing import NamedTuple
 
 from sotbus.machine import system
 from sotbus.machine.harnesses import HarnessTable, is_interpreter
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 DEAD_STATES = ("Z", "X")
 """The states of a process that has exited: zombie and dead (proc_pid_stat(5), field 3)."""
@@ -57,7 +53,7 @@ class ProcessId(NamedTuple):
     boot: str
     """The kernel's boot ID, or ``""`` if it is unknown."""
 
-    def matches(self, other: ProcessId) -> bool:
+    def matches(self, other: "ProcessId") -> bool:
         """Return whether two identities have the same PID, start time and, if both know it, PID namespace."""
         is_same_namespace = self.pidns == other.pidns or not (self.pidns and other.pidns)
         return self.pid > 0 and self.pid == other.pid and self.start == other.start and is_same_namespace

@@ -21,7 +21,7 @@ from sotbus.config.loader import config_folder
 from sotbus.config.peers import BOTH_LINKED
 from sotbus.errors import FolderError, RegistryUnreadable, SotbusError
 from sotbus.folder.folder import MADE_FOLDERS
-from sotbus.folder.lock import declared, gate
+from sotbus.folder.lock import declared, gate, manager_record
 from sotbus.folder.lock.managers import inbox_lock_manager
 from sotbus.folder.settings import ENDPOINT
 from sotbus.machine.files import is_there, open_regular
@@ -304,13 +304,13 @@ def _record(client: Client) -> Line:
     if manager is None:
         return Line("record", "will be created with the comm folder")
     try:
-        record = gate.read(folder)
+        record = manager_record.read(folder)
     except OSError as error:
         text = f"cannot read {folder.manager_record}, so every send will fail: {error.strerror or error}"
         return Line(
             "record", text, Severity.WARNING, f"check its permissions with 'ls -l {shlex.quote(folder.manager_record)}'"
         )
-    if gate.allows(record, manager.identity):
+    if manager_record.allows(record, manager.identity):
         return Line("record", f"names this box's lock manager, {manager.identity}")
     if client.topology.role_on(manager.identity, box) == Role.GUEST:
         return Line(
@@ -479,7 +479,7 @@ def _needs_hub(client: Client) -> str:
     if topology.is_linked_on(manager.identity, box):
         return "mail for sessions on other boxes cannot be forwarded"
     try:
-        own = gate.allows(gate.read(folder), manager.identity)
+        own = manager_record.allows(manager_record.read(folder), manager.identity)
     except OSError:
         own = False
     if own or topology.role_on(manager.identity, box) != Role.GUEST:

@@ -5,16 +5,12 @@ lock manager (which locks inbox files) may add a second entry point, in the grou
 then import only that entry point's module instead of the whole plugin.
 """
 
-from __future__ import annotations
-
 import sys
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Collection
+from typing import NamedTuple
 
 from sotbus.config.loader import AGENT_PLUGINS
 from sotbus.errors import PluginError
-
-if TYPE_CHECKING:
-    from collections.abc import Collection
 
 GROUP = "sotbus"
 """The entry-point group of all plugins."""

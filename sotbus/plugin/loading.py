@@ -4,20 +4,15 @@ sotbus calls each plugin separately, in the config's order. A plugin with a hook
 refused, so that no hook is silently ignored.
 """
 
-from __future__ import annotations
-
 import inspect
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import pluggy
 
 from sotbus.errors import PluginError
 from sotbus.hookspecs import PROJECT
-from sotbus.plugin.entry_points import described
+from sotbus.plugin.entry_points import EntryPoint, described
 from sotbus.plugin.faults import Fault
-
-if TYPE_CHECKING:
-    from sotbus.plugin.entry_points import EntryPoint
 
 MARK = f"{PROJECT}_impl"
 """The attribute that ``hookimpl`` sets on a hook."""

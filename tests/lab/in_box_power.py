@@ -24,7 +24,7 @@ from sotbus.client.session.join import join, leave
 from sotbus.client.session.outbox import Outbox
 from sotbus.comm import Box
 from sotbus.errors import InboxBusy, InboxLockHeld, SotbusError
-from sotbus.folder.lock import gate
+from sotbus.folder.lock import manager_record
 from sotbus.folder.mailbox import cursor, reader
 from sotbus.plugin.defaults import shared_files
 from sotbus.wire import message
@@ -165,7 +165,7 @@ def check(
     faults: list[str] = []
     found: dict[str, Any] = {"faults": faults, "lines": 0, "more": 0, "torn": 0, "again": 0}
     if filed:
-        record = gate.read(client.folder)
+        record = manager_record.read(client.folder)
         if str(record and record.manager) != f"local {client.box.machine_id}":
             faults.append(f"the record is {record!r}")
     lines_of = {to: _check_inbox(client, to, senders, found) for to, senders in filed.items()}

@@ -32,7 +32,7 @@ from sotbus.config.loader import Config
 from sotbus.errors import InboxBusy, InboxLockHeld, SotbusError
 from sotbus.folder import folder
 from sotbus.folder.folder import replace_file
-from sotbus.folder.lock import gate, holder
+from sotbus.folder.lock import holder, manager_record
 from sotbus.folder.mailbox import cursor, inbox, reader
 from sotbus.folder.mailbox.reader import open_history
 from sotbus.plugin.assembly import assemble
@@ -228,7 +228,7 @@ class Session:
 
     def record(self) -> str | None:
         """The lock manager that the record names, None where there is no record."""
-        record = gate.read(self.client.folder)
+        record = manager_record.read(self.client.folder)
         return record.manager if record else None
 
     def take_registry_lock(self) -> str:

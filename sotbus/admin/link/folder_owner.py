@@ -15,9 +15,9 @@ from sotbus.config import documents, loader
 from sotbus.config.migrations import SUPPLEMENT_ENDING
 from sotbus.errors import ConfigError
 from sotbus.folder.folder import Folder
-from sotbus.folder.lock import gate
-from sotbus.folder.lock.gate import ManagerRecord
+from sotbus.folder.lock import gate, manager_record
 from sotbus.folder.lock.holder import name_in_record
+from sotbus.folder.lock.manager_record import ManagerRecord
 from sotbus.folder.lock.mismatch import IF_GONE, RENEWING
 from sotbus.folder.settings import COMMON_LEAF
 from sotbus.machine.box import Box
@@ -43,10 +43,10 @@ class FolderAccess(NamedTuple):
     @classmethod
     def of(cls, folder: Folder, box: Box) -> FolderAccess:
         """*Errors*: OSError."""
-        mount, record = box.mount_of(folder.root), gate.read(folder)
+        mount, record = box.mount_of(folder.root), manager_record.read(folder)
         lock = gate.own_identity(folder, box) or identity_of(mount, box.machine_id)
         on_own_disk = file_systems.of_lock(lock).own_disk or file_systems.of_mount(mount).own_disk
-        if record is None or gate.allows(record, lock) or gate.may_replace(folder, box, record):
+        if record is None or manager_record.allows(record, lock) or gate.may_replace(folder, box, record):
             return cls(lock, record, True, on_own_disk, "")
         own = loader.host_file(os.environ, box.declared_host)
         owner = find_owner(os.path.dirname(own), own) or _find_writer(folder, record, box.declared_host)

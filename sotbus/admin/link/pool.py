@@ -33,7 +33,7 @@ from sotbus.config.pool import LoginPool, card_path, cards_folder, members, read
 from sotbus.config.pool_cards import read_card, trust_members
 from sotbus.errors import ConfigError, SotbusError
 from sotbus.folder.folder import remove_quietly
-from sotbus.folder.lock import gate
+from sotbus.folder.lock import gate, manager_record
 from sotbus.folder.lock.managers import is_fallback
 from sotbus.machine.box import Box
 from sotbus.machine.runtime_folder import runtime_folder
@@ -143,7 +143,7 @@ def check_guest(node: NodeControl, pool: LoginPool) -> None:
     if (access := FolderAccess.of(folder, node.box)).on_own_disk and not access.can_file:
         raise late_server(host, pool.first)
     identity = gate.own_identity(folder, node.box)
-    if identity and is_fallback(identity) and gate.allows(gate.read(folder), identity):
+    if identity and is_fallback(identity) and manager_record.allows(manager_record.read(folder), identity):
         raise ConfigError(
             f"{host} has the machine ID of {pool.first}, and their locks on {folder.root} may not exclude each other",
             hint="give each host its own /etc/machine-id, or use a file system whose locks are shared "

@@ -14,7 +14,7 @@ from sotbus.client.session.self_file import row_leaf
 from sotbus.config.loader import pool_path
 from sotbus.config.pool import members
 from sotbus.folder.folder import SharedFiles
-from sotbus.folder.lock import gate
+from sotbus.folder.lock import manager_record
 from sotbus.folder.lock.boots import PREFIX, Boots
 from sotbus.folder.lock.holder import name_in_record
 from sotbus.folder.registry.entry import LIVE_S, PROCESS_FIELDS, Entry, age_s
@@ -149,7 +149,7 @@ def _is_own_name(folder: Folder, box: Box, config_folder: str, host: str, has_jo
         return True
     if _is_own_disk(folder.root, box):
         try:
-            record = gate.read(folder)
+            record = manager_record.read(folder)
         except OSError:
             return False
         is_local = record is not None and box.file_systems.of_lock(record.manager).own_disk

@@ -1,7 +1,5 @@
 """The self file, whose three lines store a session's handle between commands (sot-comm v1, The self file)."""
 
-from __future__ import annotations
-
 import os
 from typing import NamedTuple
 

@@ -14,10 +14,11 @@ import select
 import threading
 import time
 from enum import StrEnum
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from sotbus.errors import CannotAppend, FilingFailed
-from sotbus.folder.folder import remove_left_temps, remove_quietly, touch_folder, write_synced
+from sotbus.folder.folder import remove_left_temps, remove_quietly, write_synced
+from sotbus.folder.lock.manager_record import ManagerRecord, allows, read, reads_under_lock
 from sotbus.folder.lock.managers import NONE, declared_name, inbox_lock_manager, is_fallback
 from sotbus.folder.settings import NO_TOPOLOGY
 from sotbus.machine import mounts, system
@@ -63,36 +64,6 @@ class NoHubAdvice(StrEnum):
         "if other boxes use the folder, this box is their file server and must keep the record: see 'Adding the file "
         "server' in the manual's lab.md"
     )
-
-
-class ManagerRecord(NamedTuple):
-    """The contents of the file ``inbox-lock-manager``, which says how all writers must lock the inboxes.
-
-    ``manager`` is a lock manager's identity. ``writer`` is the id of the machine that wrote the file, or ``""``.
-    """
-
-    manager: str
-    writer: str
-
-
-def read(folder: Folder) -> ManagerRecord | None:
-    """Read the comm folder's ``inbox-lock-manager`` file, or return None if it is missing. *Errors*: OSError."""
-    try:
-        touch_folder(folder.root)
-        data = folder.files.read_start(folder.manager_record)
-    except FileNotFoundError:
-        return None
-    lines = data.decode("utf-8", "surrogateescape").split("\n")
-    return ManagerRecord(lines[0], lines[1] if len(lines) > 1 else "")
-
-
-def allows(record: ManagerRecord | None, own: str | None) -> bool:
-    """Check whether a writer whose lock manager is named ``own`` may append to the inboxes.
-
-    ``own`` must equal the name in ``record``, the parsed ``inbox-lock-manager`` file. Return False if either is None,
-    or if ``own`` is ``none``, which stands for an unknown kind of mount on a machine without an id.
-    """
-    return record is not None and own not in (None, "", NONE) and record.manager == own
 
 
 def own_identity(folder: Folder, box: Box) -> str | None:
@@ -375,18 +346,6 @@ def _hub_reason(folder: Folder, box: Box, own: str | None, record: ManagerRecord
         if hint:
             return f"{reason}. Here, {hint}"
     return reason
-
-
-def reads_under_lock(folder: Folder, box: Box) -> LockManager | None:
-    """Return the lock manager for this process's shared read locks, or None if it must read without locking.
-
-    *Errors*: OSError if the folder's ``inbox-lock-manager`` file cannot be read.
-    """
-    manager = inbox_lock_manager(folder.inboxes, box)
-    record = read(folder)
-    if manager is None or manager.identity == NONE or (record is not None and not allows(record, manager.identity)):
-        return None
-    return manager
 
 
 class WriterGate:

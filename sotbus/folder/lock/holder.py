@@ -5,22 +5,16 @@ a process creates to take over a dead holder's lock. Both are written as a temp 
 See "The registry lock" in the sot-comm specification.
 """
 
-from __future__ import annotations
-
 import os
 import time
+from collections.abc import Callable
 from enum import StrEnum
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from sotbus.folder.folder import SharedFiles, close_quietly, create_file, remove_quietly, touch_folder, write_whole
 from sotbus.machine import system
-from sotbus.machine.box import UNKNOWN
+from sotbus.machine.box import UNKNOWN, Box
 from sotbus.machine.processes import pid_namespace, start_ticks
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from sotbus.machine.box import Box
 
 
 class HolderState(StrEnum):

@@ -4,21 +4,14 @@ The hint records the byte offset of the cursor's line, so that the next poll nee
 kept in the comm folder's ``state/``, and is used only if the line that it points at still has the same hash.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import time
 import zlib
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
-from sotbus.folder.folder import LEFT_S, SharedFiles, make_folder, refresh_folder
+from sotbus.folder.folder import LEFT_S, Folder, SharedFiles, make_folder, refresh_folder
 from sotbus.wire import message
-
-if TYPE_CHECKING:
-    from sotbus.folder.folder import Folder
-
 
 READ_PAUSES_S = (0.0, 0.0, 0.0, 0.02, 0.04, 0.04, 0.1, 0.1)
 """The pause before each attempt to read a cursor file, in seconds."""
@@ -67,7 +60,7 @@ class Cursor:
     stamp: str
 
     @classmethod
-    def parse(cls, text: str) -> Cursor:
+    def parse(cls, text: str) -> "Cursor":
         """Parse a cursor file's text.
 
         Invalid text means the start of the inbox, so mail may repeat but is never lost.

@@ -28,7 +28,7 @@ from sotbus.folder.folder import (
     sync_folder,
     write_whole,
 )
-from sotbus.folder.lock import gate
+from sotbus.folder.lock import gate, manager_record
 from sotbus.folder.lock.flock import LockTimeoutError, fence, unfence
 from sotbus.folder.lock.managers import NONE
 from sotbus.folder.mailbox import blocks, cursor, reader
@@ -248,13 +248,13 @@ def check_manager(context: Context) -> None:
             "to a replaced file and lose mail; nothing was pruned"
         )
     try:
-        record = gate.read(context.folder)
+        record = manager_record.read(context.folder)
     except OSError as error:
         raise FolderError(
             f"FAILED: the inbox lock record at {context.folder.manager_record} cannot be read "
             f"({error_reason(error)}); nothing was pruned"
         ) from error
-    if record is not None and not gate.allows(record, own):
+    if record is not None and not manager_record.allows(record, own):
         why = gate.refusal(context.folder, context.box, own, record, topology=context.topology)
         raise FolderError(f"FAILED: {why}; nothing was pruned")
 

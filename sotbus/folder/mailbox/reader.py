@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from sotbus.errors import FolderError, SotbusError
 from sotbus.folder.folder import SharedFiles, close_quietly, refresh_folder, replace_file
 from sotbus.folder.lock.flock import LockTimeoutError
-from sotbus.folder.lock.gate import reads_under_lock
+from sotbus.folder.lock.manager_record import reads_under_lock
 from sotbus.folder.lock.managers import hold_for_reading
 from sotbus.folder.mailbox import blocks, cursor, shown_replies
 from sotbus.folder.mailbox.blocks import count_lines, end_of_last_line, line_before, lines_between, whole_lines_between

@@ -11,24 +11,18 @@ lines, which they skip unread. Now and then a reader appends its spans to the fi
 need only look up the later marks. A summary is checked against the mailbox before each use.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import zlib
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
 from sotbus.errors import SotbusError
-from sotbus.folder.folder import close_quietly, remove_quietly
+from sotbus.folder.folder import Folder, close_quietly, remove_quietly
 from sotbus.folder.lock.flock import LockTimeoutError
 from sotbus.folder.mailbox.blocks import end_of_last_line, lines_backwards, newlines_between
 from sotbus.machine.files import error_reason
 from sotbus.wire.stored_message import StoredMessage
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from sotbus.folder.folder import Folder
 
 SUFFIX = ".shown"
 
@@ -111,7 +105,7 @@ class MarksFile:
         self._end = 0
         self._searched_bytes = 0
 
-    def __enter__(self) -> MarksFile:
+    def __enter__(self) -> "MarksFile":
         try:
             if self._path:
                 self._fd = self._files.open(self._path)

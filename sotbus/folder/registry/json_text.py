@@ -3,8 +3,6 @@
 Key order, unknown fields and the digits of numbers are kept.
 """
 
-from __future__ import annotations
-
 import json
 import marshal
 from typing import Any, NamedTuple
@@ -27,7 +25,7 @@ class Number(float):
 
     text: str
 
-    def __new__(cls, text: str) -> Number:
+    def __new__(cls, text: str) -> "Number":
         number = super().__new__(cls, text)
         number.text = text
         return number
@@ -116,7 +114,7 @@ class RegistryText:
             self._is_plain = is_written_by_lines and data.count(b"{\n") == data.count(b"{") == opened
         return self._is_plain
 
-    def find(self, handle: str, start: int = 0) -> LocatedEntry | None:
+    def find(self, handle: str, start: int = 0) -> "LocatedEntry | None":
         """Locate a handle's entry in the registry's bytes, searching from the offset ``start``.
 
         Return None if the entry is missing, or if the layout does not allow a text search (see :attr:`is_plain`).

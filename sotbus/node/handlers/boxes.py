@@ -15,7 +15,7 @@ import trio
 
 from sotbus.config.peers import Right
 from sotbus.errors import Refused, SotbusError
-from sotbus.folder.lock import gate
+from sotbus.folder.lock import gate, manager_record
 from sotbus.links import rights
 from sotbus.links.listing import failed
 from sotbus.links.routing import appender
@@ -248,7 +248,7 @@ class BoxService:
     def _read_folder(self) -> tuple[str, str, bool]:
         """Return this box's lock manager, the lock record, and whether inboxes can be written. *Errors*: OSError."""
         client = self._router.view.client
-        record, space = gate.read(client.folder), os.statvfs(client.folder.inboxes)
+        record, space = manager_record.read(client.folder), os.statvfs(client.folder.inboxes)
         return (
             gate.own_identity(client.folder, client.box) or "",
             f"{record.manager} {record.writer}" if record else "",

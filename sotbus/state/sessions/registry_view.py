@@ -13,7 +13,8 @@ import trio
 from sotbus.client.watch import ReplacementWatch
 from sotbus.errors import RegistryUnreadable
 from sotbus.folder.lock.boots import REMEDY, clone_in
-from sotbus.folder.lock.gate import allows, read, refusal, refusal_hint
+from sotbus.folder.lock.gate import refusal, refusal_hint
+from sotbus.folder.lock.manager_record import allows, read
 from sotbus.folder.lock.managers import NONE, inbox_lock_manager
 from sotbus.folder.registry.registry import RegistryFile, RegistryMissing
 from sotbus.machine.threads import Worker

@@ -14,16 +14,14 @@ from support.world import LOCAL, MACHINE, NFS, NFS3_MOUNT, NFS4_MOUNT, OTHER, Wo
 from sotbus.errors import FilingFailed
 from sotbus.folder.lock import gate
 from sotbus.folder.lock.gate import (
-    ManagerRecord,
     ReaderGate,
     RecordOutcome,
-    allows,
     determine_role,
     establish,
-    reads_under_lock,
     refusal,
     writer_manager,
 )
+from sotbus.folder.lock.manager_record import ManagerRecord, allows, reads_under_lock
 from sotbus.folder.settings import NO_TOPOLOGY, Topology
 from sotbus.machine.box import Box
 from sotbus.wire.kinds import Role

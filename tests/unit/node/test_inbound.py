@@ -17,7 +17,7 @@ from sotbus.client.session.client import Client
 from sotbus.config.peers import Peer
 from sotbus.core.send.admission import Rates
 from sotbus.errors import FilingFailed
-from sotbus.folder.lock import gate
+from sotbus.folder.lock import manager_record
 from sotbus.folder.settings import Topology
 from sotbus.links.links import Links
 from sotbus.node.handlers.inbound import MAX_IN_FLIGHT, NodeInbound
@@ -290,7 +290,7 @@ async def test_a_guest_never_writes_the_record_and_forwards_once_what_it_cannot_
     config.claim_record(client)
 
     def unchanged() -> bool:
-        return gate.read(world.folder) is None if record is None else path.read_text() == record
+        return manager_record.read(world.folder) is None if record is None else path.read_text() == record
 
     assert unchanged(), "never written at the start"
     near = Near(client, {"u.far": "hub", "u.box": "guest"})

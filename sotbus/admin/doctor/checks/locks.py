@@ -14,7 +14,7 @@ from sotbus.admin.doctor.check import Check, NotChecked, describe_error, fault, 
 from sotbus.admin.doctor.checks import node as node_checks
 from sotbus.admin.doctor.place import Place
 from sotbus.errors import SotbusError
-from sotbus.folder.lock import declared, gate, mismatch
+from sotbus.folder.lock import declared, gate, manager_record, mismatch
 from sotbus.folder.lock.flock import LockTimeoutError
 from sotbus.folder.lock.holder import Holder, HolderState, check_holder, own_record, parse, read_first_line
 from sotbus.folder.lock.managers import NONE, fresh_read_doubt, is_fallback
@@ -87,7 +87,7 @@ def record(place: Place) -> Check:
             _remedy(place, f"remove it: rmdir {shlex.quote(path)}"),
         )
     try:
-        found = gate.read(place.folder)
+        found = manager_record.read(place.folder)
     except OSError as error:
         return fault(
             f"{path} cannot be read: {error.strerror or error}",
@@ -116,12 +116,12 @@ def record_manager(place: Place) -> Check:
     if own is None or own == NONE:
         raise NotChecked("this box has no lock manager to compare (see lock-manager)")
     try:
-        found = gate.read(place.folder)
+        found = manager_record.read(place.folder)
     except OSError as error:
         raise NotChecked("the record cannot be read (see record)") from error
     if found is None or not found.manager:
         raise NotChecked("there is no record (see record)")
-    if gate.allows(found, own):
+    if manager_record.allows(found, own):
         return ok(f"the record names this box's lock manager{place.role_described}")
     differs = (
         f"the record names {found.manager}, written by {_writer(found)}, but this box's lock manager is {own}, "
@@ -167,7 +167,7 @@ def machine_id_remedy(place: Place) -> str:
 def _explain(place: Place) -> str:
     """Return :func:`sotbus.folder.lock.gate.explain` for this box, or ``""`` if the record cannot be read."""
     try:
-        return gate.explain(place.folder, place.box, place.identity, gate.read(place.folder), place.topology)
+        return gate.explain(place.folder, place.box, place.identity, manager_record.read(place.folder), place.topology)
     except OSError:
         return ""
 
@@ -186,7 +186,7 @@ def _remedy(place: Place, first: str = "") -> str:
     return gate.mend(place.topology, place.role, first)
 
 
-def _writer(found: gate.ManagerRecord) -> str:
+def _writer(found: manager_record.ManagerRecord) -> str:
     return f"machine {found.writer}" if found.writer else "an unknown machine"
 
 

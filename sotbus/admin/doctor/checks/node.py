@@ -16,7 +16,7 @@ from sotbus.client.session.autostart import start_hint
 from sotbus.client.session.relay import has_boxes
 from sotbus.config.loader import setup_record
 from sotbus.errors import SotbusError
-from sotbus.folder.lock import gate
+from sotbus.folder.lock import manager_record
 from sotbus.folder.settings import ENDPOINT
 from sotbus.machine import NO_NODE, system
 from sotbus.machine.text import clock_difference, counted
@@ -304,7 +304,7 @@ def files_itself(place: Place) -> bool:
     It may if the file ``inbox-lock-manager`` names the locking mechanism that this box uses.
     """
     try:
-        return gate.allows(gate.read(place.folder), place.identity)
+        return manager_record.allows(manager_record.read(place.folder), place.identity)
     except OSError:
         return False
 

@@ -12,7 +12,8 @@ from support.world import MACHINE, OTHER, World
 from sotbus.comm import Folder as CommFolder
 from sotbus.errors import FilingFailed
 from sotbus.folder.lock import gate
-from sotbus.folder.lock.gate import ManagerRecord, RecordOutcome, establish
+from sotbus.folder.lock.gate import RecordOutcome, establish
+from sotbus.folder.lock.manager_record import ManagerRecord
 
 pytestmark = [
     pytest.mark.never_rerun,

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from sotbus.admin.link.folder_owner import obstacle
-from sotbus.folder.lock.gate import ManagerRecord
+from sotbus.folder.lock.manager_record import ManagerRecord
 from sotbus.machine.mounts import find_mount
 from sotbus.plugin.defaults import file_systems
 
