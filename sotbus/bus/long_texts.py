@@ -78,7 +78,8 @@ def cut_part(message: Message, start: int, room: int, measure: Callable[[TextPar
     whole_rest = TextPart(message, start, len(text))
     if len(text) - start <= room and measure(whole_rest) <= room:
         return whole_rest
-    ends = range(start + 1, min(len(text), start + room))
+    last_line_end = len(text.removesuffix("\n"))  # the last part must have more than that newline
+    ends = range(start + 1, min(last_line_end, start + room))
     length = bisect_right(ends, room, key=lambda end: measure(TextPart(message, start, end)))
     end = start + max(length, 1)
     for separator in "\n ":
