@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from sotbus.client.session import self_file
 from sotbus.client.session.former_hosts import former_hosts
-from sotbus.client.session.session import ROOT_SUFFIX
+from sotbus.client.session.session import ROOT_SUFFIX, has_inherited_conversation
 from sotbus.config.loader import config_folder
 from sotbus.errors import FolderError, NotJoined, RegistryUnreadable
 from sotbus.plugin.defaults import shared_files
@@ -19,18 +19,25 @@ if TYPE_CHECKING:
 
 NAMED_AT_MOST = 3
 
+UNIDENTIFIED = (
+    "this session has no terminal or agent to identify it; choose a file to store its handle, run "
+    "'export SOT_COMM_SELF_FILE=/a/private/file' (the same file for every command), then run 'sotbus "
+    "join'; or send without joining, with 'sotbus send --from NAME'"
+)
+
+DETACHED = (
+    "an agent has started this command, but it no longer runs below that agent, as after '&' or nohup; "
+    "to read the agent's mail, run it in the foreground. A script with its own handle needs SOT_COMM_SELF_FILE"
+)
+
 
 def explain(client: Client) -> NotJoined:
     """Build the error for a session that has no handle in its project folder."""
     session = client.session
     text = f"Not joined: this session has no handle in the project folder {client.project.root}"
     if not (session.guarded or session.ancestry.terminal or session.harness):
-        return NotJoined(
-            text,
-            hint="this session has no terminal or agent to identify it; choose a file to store its handle, run "
-            "'export SOT_COMM_SELF_FILE=/a/private/file' (the same file for every command), then run 'sotbus "
-            "join'; or send without joining, with 'sotbus send --from NAME'",
-        )
+        is_detached = not session.ancestry.job and has_inherited_conversation(client.box.harnesses, client.environ)
+        return NotJoined(text, hint=DETACHED if is_detached else UNIDENTIFIED)
     try:
         agents = client.registry.agents()
         former = next(iter(former_hosts(client.folder, client.box, config_folder(client.environ), agents)), "")

@@ -102,15 +102,20 @@ def _show_named(client: Client, given: Namespace) -> int:
 
     foreground = Foreground(client)
     part = pager.cut(*long_texts.find_rest(client, given.again or given.rest))
-    first_line, last_line = _frame(client, given, poll_page.Page([], count=1, part=part))
+    page = poll_page.Page([], count=1, part=part)
+    first_line, last_line = _frame(client, given, page)
     output.out_lines(first_line)
     output.out(pager.format_part(part))
+    if first_line and _is_altered(part.text):
+        output.out(poll_page.NOT_VERBATIM)
     if part.left:
-        output.err(poll_page.INCOMPLETE)
+        _note_incomplete(poll_page.format_rest_command(part))
     elif first_line and long_texts.has_other_mail(client, part.message):
         output.out("note: more mail is waiting; run 'sotbus poll' again")
     output.out_lines(last_line)
     output.flush()
+    if client.session.harness:
+        _note_piped(client, page)
     if given.rest is not None and foreground.is_watched():
         long_texts.note_rest(client, part)
     return 0
@@ -183,8 +188,8 @@ def show(client: Client, boxes: Mailboxes, given: Namespace) -> int:
     printer.print_notes(boxes, remaining)
     output.out_lines(last_line)
     output.flush()
-    if client.session.harness and not (pager.is_limited or given.script) and printer.message_count:
-        _note_piped(poll_page.Page(page.snapshots, printer.message_count))
+    if client.session.harness and not given.script and printer.message_count:
+        _note_piped(client, poll_page.Page(page.snapshots, printer.message_count, page.part))
 
     if not foreground.is_watched():
         return 0
@@ -207,12 +212,22 @@ def _frame(client: Client, given: Namespace, page: poll_page.Page) -> tuple[byte
     return f"{first_line}\n".encode(), f"{last_line}\n".encode()
 
 
-def _note_piped(page: poll_page.Page) -> None:
-    """Tell an agent what a filter such as ``head`` may have cut from its ``--json`` or ``--raw`` output."""
-    from sotbus.machine.standard_output import is_piped_alone
+def _note_piped(client: Client, page: poll_page.Page) -> None:
+    """Tell an agent what a filter such as ``grep`` or ``jq`` may have cut, since that drops a page's own lines too."""
+    from sotbus.machine.standard_output import is_output_of, is_piped_alone
 
-    if is_piped_alone():
+    if is_piped_alone() and not is_output_of(client.session.shell_pid):
         output.err(f"note: {poll_again.describe_page(page)[0]}")
+
+
+def _note_incomplete(command: str) -> None:
+    """Name the command that reads on. A caller that has redirected the output still sees standard error."""
+    output.err(f"note: the output is incomplete; to read on, run {command}")
+
+
+def _is_altered(text: str) -> bool:
+    """Check whether the ordinary output leaves characters of a text out, as it does those of a patch with CRLF."""
+    return message.as_written(text) != text
 
 
 def _mark_read(client: Client, boxes: Mailboxes, page: poll_page.Page) -> None:
@@ -295,6 +310,8 @@ class _MailPrinter:
         self._part = part
         self._ages = pager.ages
         self._expired_texts: list[str] = []
+        self._must_be_exact = pager.is_limited and not (given.json or given.raw)  # a model may copy what it reads
+        self._has_altered = False
         self.message_count = 0
         self._invalid_count = 0
 
@@ -311,6 +328,8 @@ class _MailPrinter:
                     self._parse_and_print(lines)
         for text in self._expired_texts:
             output.out(text)
+        if self._has_altered:
+            output.out(poll_page.NOT_VERBATIM)
 
     def print_notes(self, boxes: Mailboxes, remaining: str) -> None:
         """Say so if there was no new mail, if the output is incomplete, or if invalid lines were skipped.
@@ -324,11 +343,13 @@ class _MailPrinter:
         if self._given.json:
             if remaining or is_cut:
                 output.err(f"note: more mail is waiting; run {command} again")
-        elif remaining or is_cut:
+        elif self._part is not None and is_cut:
             if remaining:
-                then = " after it" if is_cut else f"; run {command} again"  # a part names its own command
-                output.out(f"note: {remaining} waiting{then}")
-            output.err(poll_page.INCOMPLETE)
+                output.out(f"note: {remaining} waiting after it")  # the part names its own command
+            _note_incomplete(poll_page.format_rest_command(self._part))
+        elif remaining:
+            output.out(f"note: {remaining} waiting; run {command} again")
+            _note_incomplete(f"{command} again")
         if self._invalid_count:
             output.err(_skipped_note(boxes, self._invalid_count))
 
@@ -356,6 +377,8 @@ class _MailPrinter:
                 continue
             self.message_count += 1
             text = self._pager.format(line, stored) if self._part is None else self._pager.format_part(self._part)
+            if self._must_be_exact and _is_altered(stored.text):
+                self._has_altered = True
             if message_id := stored.id:
                 self.message_ids.append(message_id)
             if stored.is_expired(self._ages.now):

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from sotbus.cli import messages
 from sotbus.client.nicknames import Nicknames
 from sotbus.client.session.mail import merged
+from sotbus.machine.text import counted
 from sotbus.plugin.defaults import harnesses
 from sotbus.wire.stored_message import StoredMessage
 
@@ -29,14 +30,16 @@ if TYPE_CHECKING:
 
 Render = Callable[[StoredMessage], str]
 
-NOTE_BYTES = 700
+NOTE_BYTES = 900
 """Maximum size of a page's first and last line, and of the notes that say how to read on."""
 
 COUNTED_BYTES = 1 << 19
 """Size of each mailbox's remaining mail after which a poll stops counting it, so that its cost does not grow."""
 
-INCOMPLETE = "note: the output is incomplete; run the command that its last note names"
-"""The note for standard error, which the caller still sees if it has redirected the output."""
+NOT_VERBATIM = (
+    "note: carriage returns and byte order marks are left out; 'sotbus message ID --body' and 'sotbus log --raw' "
+    "print the exact text"
+)
 
 
 def find_page_size(client: Client, *, is_for_programs: bool) -> PageSize | None:
@@ -156,9 +159,14 @@ class Pager:
         if part.start:
             lines.insert(0, "note: the message continues here")
         if part.left:
-            command = f"sotbus poll --rest {part.rest}"
-            lines.append(f"note: this message has {part.left} more characters; run '{command}' to read them")
+            left = counted(part.left, "more character")
+            lines.append(f"note: this message has {left}; run {format_rest_command(part)} to read them")
         return "\n".join(lines)
+
+
+def format_rest_command(part: TextPart) -> str:
+    """Return the command that prints the next part of a long message, in quotes."""
+    return f"'sotbus poll --rest {part.rest}'"
 
 
 def _as_json(stored: StoredMessage) -> str:

@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 import stat
 
-from sotbus.machine.standard_input import open_files
-
 
 def is_output_of(shell_pid: int) -> bool:
     """Check that standard output goes straight to the program that started a shell. If that is unknown, it does not.
@@ -19,6 +17,8 @@ def is_output_of(shell_pid: int) -> bool:
         return False
     if shell_pid == os.getpid():
         return True
+    from sotbus.machine.standard_input import open_files  # few polls need it
+
     own = open_files(os.getpid())[1:2]
     return bool(own) and own == open_files(shell_pid)[1:2]
 

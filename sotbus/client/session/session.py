@@ -609,7 +609,7 @@ def _identify_caller(box: Box, environ: Mapping[str, str], parent: str, below: i
         return caller
 
     is_job = bool(ancestors.job)
-    if not is_job and _has_inherited_conversation(box.harnesses, environ):
+    if not is_job and has_inherited_conversation(box.harnesses, environ):
         caller.is_apart = True
         is_job = not ancestors.complete  # such as a batch task in its own PID namespace
     if is_job:
@@ -654,7 +654,7 @@ def _own_pin_and_row(caller: _Caller, environ: Mapping[str, str]) -> tuple[str, 
     return pin, row
 
 
-def _has_inherited_conversation(harnesses: HarnessTable, environ: Mapping[str, str]) -> bool:
+def has_inherited_conversation(harnesses: HarnessTable, environ: Mapping[str, str]) -> bool:
     """Check whether an agent program has put a conversation ID into this environment.
 
     Without the agent among the ancestors, that identifies nobody: every task of a batch job inherits the same ID.

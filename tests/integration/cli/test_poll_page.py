@@ -18,7 +18,7 @@ AGAIN = re.compile(r"'sotbus (poll --again \S+)'")
 LIMIT = 9000
 """Claude Code passes on 10,000 characters of a command that fails."""
 
-REST = re.compile(r"\nnote: this message has \d+ more characters; run 'sotbus (poll --rest \S+)' to read them\n")
+REST = re.compile(r"\nnote: this message has \d+ more characters?; run 'sotbus (poll --rest \S+)' to read them\n")
 
 
 @pytest.fixture
@@ -36,6 +36,7 @@ def poll(agent, *words):
     status, out, errors = agent.run(*(words or ["poll"]))
     assert status == 0, errors
     assert len((out + errors).encode()) <= LIMIT
+    assert "--again" not in errors
     assert ("incomplete" in errors) == bool(REST.search(out) or re.search(r"note: (at least )?\d+ more message", out))
     if out == "No new messages.\n":
         return out
@@ -266,6 +267,54 @@ def test_json_that_a_filter_cuts_is_counted_on_standard_error(desk, agent):
     assert "] stop\n" in agent.run(*AGAIN.search(shown)[1].split())[1]
     send(desk, agent.conversation, "four")
     assert json.loads(run_in_shell(agent, f"{SOTBUS} poll --json 2>&1 | cat"))["msg"] == "four"
+
+
+@pytest.mark.parametrize("text", ["stop", "stop " * 4000], ids=["page", "part"])
+def test_a_filter_that_drops_the_first_and_the_last_line_leaves_the_way_to_repeat_them(desk, agent, text):
+    send(desk, agent.conversation, text)
+    command = "poll"
+    while command:
+        shown = run_in_shell(agent, f"({SOTBUS} {command} | grep ERROR) 2>&1")
+        assert "stop" in agent.run(*AGAIN.search(shown)[1].split())[1]
+        command = "".join(re.findall(r"to read on, run 'sotbus (.*)'", shown))
+    assert unread(agent) == 0
+
+
+def test_standard_error_names_the_same_command_as_the_output(desk, agent):
+    for text in ("x" * 6000, "word " * 4000, "stop"):
+        send(desk, agent.conversation, text)
+    command = "poll"
+    for _ in range(3):
+        _, out, errors = agent.run(*command.split())
+        (command,) = re.findall(r"run 'sotbus (poll.*?)'", out)
+        assert re.findall(r"run 'sotbus (poll.*?)'", errors) == [command]
+
+
+@pytest.mark.parametrize("lines", [2, 1000], ids=["page", "parts"])
+def test_a_poll_that_leaves_out_carriage_returns_names_the_way_to_the_exact_text(desk, agent, lines):
+    send(desk, agent.conversation, "+added\n")
+    assert "--body" not in poll(agent)
+    send(desk, agent.conversation, "+added\r\n" * lines)
+    pages = [poll(agent)]
+    while rest := REST.search(pages[-1]):
+        pages.append(poll(agent, *rest[1].split()))
+    assert all("'sotbus message ID --body'" in page for page in pages)
+
+
+def test_a_page_with_every_note_is_within_the_bound(desk, agent):
+    for text in ("x" * 40_000 + "\r\n.", "one", "two"):
+        send(desk, agent.conversation, text)
+    poll(agent)
+    shown = run_in_shell(agent, f"({SOTBUS} poll | cat) 2>&1")
+    notes = ("continues here", "--body", "more messages", "incomplete", "note: 1 part")
+    assert [words for words in notes if words not in shown] == []
+    assert len(json.dumps(shown).encode()) <= LIMIT
+
+
+def test_a_poll_that_has_lost_its_agent_says_so_and_reads_nothing(desk, agent):
+    send(desk, agent.conversation, "hello")
+    ended = desk.nodes.command("poll", env=agent.hook_environ())
+    assert (ended.returncode, "in the foreground" in ended.stderr, unread(agent)) == (1, True, 1)
 
 
 def test_each_part_names_one_command_until_all_mail_is_read(desk, agent):
