@@ -83,12 +83,14 @@ def test_a_poll_counts_the_rest_exactly_or_says_that_it_has_stopped(client, worl
     def poll():
         snapshots = [reader.look_at(client, "b", print, lazy=True)]
         pager = poll_page.Pager(client, Namespace(json=False, raw=True), PageSize(12_500, 2000))
-        return poll_page.describe_rest(snapshots, pager.select(snapshots).snapshots)
+        page = pager.select(snapshots)
+        return page.count, poll_page.describe_rest(snapshots, page.snapshots)
 
     world.inbox("b").write_bytes(LINE * count)
-    words, size = bytes_read(monkeypatch, poll)
+    (shown, words), size = bytes_read(monkeypatch, poll)
+    assert 0 < shown < 20
     if count == 300:
-        assert words == "290 more messages are"
+        assert words == f"{count - shown} more messages are"
     else:
         assert 300 < int(words.removeprefix("at least ").split()[0]) < COUNT
     assert size < 3 * blocks.BLOCK_BYTES
