@@ -153,6 +153,11 @@ class Conversation {
     if (this.busy) this.#prompt();
   }
 
+  /** Report the running turn again, as after a change of `interactive`. A greeting goes to `takeText`. */
+  repeatPrompt() {
+    return this.#prompt();
+  }
+
   /** Make a name the session's label. Never pass one that the agent made up. */
   rename(name) {
     this.givenName = name;

@@ -30,12 +30,18 @@ class Root {
   #running = false;
   #subagents = new Set();
   #timer;
-  greeting = "";
+  #greeting = "";
   /** Resolves once the bus knows this session. */
   ready = Promise.resolve();
 
   constructor(id, host) {
     Object.assign(this, { id, host, root: this });
+  }
+
+  /** The text for each model request. If the start has failed, the hook of any later prompt may bring it. */
+  get greeting() {
+    this.#keepGreeting();
+    return this.#greeting;
   }
 
   /** A prompt was accepted. No wake may start a turn from now on. */
@@ -99,7 +105,7 @@ class Root {
     const joined = this.#conversation;
     Object.assign(this.#join(), { interactive: true, replaces: this.#replaces });
     if (joined && !joined.busy && this.#viewers === 1) joined.endTurn(); // makes up for a wake that was withheld
-    else if (joined && isFirstShow) joined.report("prompt"); // its turn began before it was known to be interactive
+    else if (joined && isFirstShow) joined.repeatPrompt(); // its turn began before it was known to be interactive
     return () => {
       this.#viewers--;
       return this.#review();
@@ -139,7 +145,7 @@ class Root {
       after: globalThis[LEAVES],
     });
     conversation.givenName = this.#givenName;
-    this.ready = conversation.start().then(() => (this.greeting = conversation.takeGreeting()));
+    this.ready = conversation.start().then(() => (this.#greeting = conversation.takeGreeting()));
     return (this.#conversation = conversation);
   }
 
@@ -149,16 +155,19 @@ class Root {
     if (conversation.busy) return;
     const begun = conversation.beginTurn();
     this.ready = this.ready.then(async () => {
-      if (this.greeting) return;
-      await begun; // the start has failed, so the prompt's hook has the greeting
-      this.greeting = conversation.takeGreeting();
+      if (!this.greeting) await begun; // the start has failed, so the prompt's hook has the greeting
     });
+  }
+
+  #keepGreeting() {
+    this.#greeting ||= this.#conversation?.takeGreeting() ?? "";
   }
 
   #endTurn(aborted, error) {
     this.#running = false;
     const conversation = this.#conversation;
     if (!conversation) return;
+    this.#keepGreeting();
     conversation.takeText(); // the end of the turn checks for mail again
     if (this.#wasShown || this.#subagents.size) conversation.endTurn({ aborted, error });
     else conversation.busy = false;

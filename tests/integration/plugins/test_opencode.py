@@ -235,6 +235,25 @@ def test_mail_follows_a_failed_tool_call(scripted):
         assert sent["values"][1]["messages"][0]["parts"][0]["state"]["error"] == f"not found\n\n{text}"
 
 
+@pytest.mark.parametrize("index", [0, -1], ids=["1", "2"])
+def test_a_greeting_is_kept_if_only_the_report_of_the_terminal_has_it(nodes, tmp_path, index):
+    hooks = extensions.ScriptedHooks(tmp_path)
+    extensions.install(opencode.make(), nodes, hooks.command)
+    with extensions.host(nodes.project("project") / "opencode.mjs", FAKE_OPENCODE, nodes.environ()) as host:
+        agent = FakeOpencode(host, nodes, extensions.recordings("opencode")[index])
+        agent.start()
+        agent.replay("prompt")  # neither the start nor this prompt has a greeting
+        agent.replay("shell")
+        hooks.expect("tool")  # hooks run in order, so that of the prompt has ended
+        hooks.offer("prompt", "You are @project")
+        host.call("show", agent.native)
+        until(lambda: not (hooks.folder / "prompt").exists())
+        agent.replay("end")
+        hooks.expect("turn-end")
+        agent.replay("prompt")
+        until(lambda: "You are @project" in agent.replay("shell"))
+
+
 @pytest.mark.parametrize("scripted", [(0, {}), (-1, {})], indirect=True, ids=["1", "2"])
 def test_the_end_of_a_turn_reports_its_last_text(scripted):
     agent, hooks = scripted
